@@ -18,8 +18,8 @@ from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
 from raft.interfaces import SnapshotMeta
 from raft.internal_interfaces import describe_changes
+from raft.objects.cli.migrated_rows import describe_samples
 from raft.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
-from raft.replay.migrated_rows import describe_samples
 from raft.replay.recording import Entry, Recording, RecordingWriter, State
 from raft.replay.replica import ReplayingReplica
 from raft.replay.report import Difference, Report

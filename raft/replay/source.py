@@ -96,7 +96,7 @@ def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
         if index <= survey.snapshot_index:
             starts.append(index)
     if starts[1:] and log.snapshots.verify(starts[-1]).machine == "objects":
-        from raft.earlier.classes.detection import is_former
+        from raft.objects.earlier.detection import is_former
 
         # A class that has switched to `Durable` under 0.10 has kept what came before the switch.
         while starts[1:] and is_former(

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from raft.cli.all_nodes import Row, of_one_cluster
-from raft.cli.data import set_
 from raft.cli.main import run
 from raft.cli.status import _print_problems, _print_stale_endpoints, problems_in
 from raft.client.route import FoundCluster
+from raft.objects.cli.data import set_
 from raft.ops.problems import problems
 from tests.ops.statuses import NEW_CA, OLD_CA, status_with
 

@@ -8,9 +8,9 @@ import pytest
 
 from raft.cli import main
 from raft.cli.cluster_options import Cluster
-from raft.cli.timers import _time_left
 from raft.errors import CommandError
 from raft.objects import Durable, Index, Table, command
+from raft.objects.cli.timers import _time_left
 from raft.testing import InProcessCluster
 
 

@@ -23,7 +23,7 @@ from raft.codec import encoding
 from raft.codec import PLAIN
 from raft.machines import slices
 from raft.objects.durable.values import pack
-from raft.earlier.classes.values import encode_as_given, encode_sorted
+from raft.objects.earlier.values import encode_as_given, encode_sorted
 from raft.replica import chain
 
 def snapshot(value):

@@ -12,9 +12,9 @@ import pytest
 from attrs import Factory, define
 
 from raft.core.configuration import Configuration
-from raft.earlier.classes.replica import FormerReplica
 from raft.interfaces import SnapshotMeta
 from raft.objects import Durable, Table, command, migration
+from raft.objects.earlier.replica import FormerReplica
 
 FILE = Path(__file__).with_name("coordinated-1.bin")
 SNAPSHOT_AT = 9

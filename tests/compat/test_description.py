@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from raft.tools.release.changes import Changes
-from raft.tools.release.describing import describe, served_from
-from raft.tools.release.description import read
+from raft.objects.release.changes import Changes
+from raft.objects.release.describing import describe, served_from
+from raft.objects.release.description import read
 from tests.compat import constrained_class, initial_class, referring_class, scheduled_class
 from tests.compat.described_class import Shop, worker
 

@@ -28,7 +28,7 @@ class Shop(Durable):
     def sell(self, name: str, price: int) -> None: ...
 
 def note_modules():
-    found.append([it.split(".")[3] for it in sys.modules if it.startswith("raft.earlier.classes.")])
+    found.append([it.split(".")[3] for it in sys.modules if it.startswith("raft.objects.earlier.")])
 
 found = []
 with InProcessCluster(Shop, nodes=1) as cluster:

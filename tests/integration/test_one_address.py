@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 from raft.blocking import BlockingClient
-from raft.cli import data, main
+from raft.cli import main
 from raft.errors import NotAppended, Timeout, Unauthorized
+from raft.objects.cli import data
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(240)]
 

@@ -11,10 +11,10 @@ from unittest.mock import patch
 
 import msgspec
 
-from raft.earlier.classes import directories
 from raft.formats.backup_file import BackupReader
 from raft.objects import Durable
 from raft.objects.durable.machine import without_fields
+from raft.objects.earlier import directories
 from raft.replica import Replica
 from raft.replica.backups import machine_chunks
 from raft.security.keys import NO_KEYS

@@ -15,7 +15,7 @@ from coverage import Coverage
 
 from tests.compat.former.cases import FILE, check_backup, check_directory
 
-REPLAY = ["*/raft/earlier/classes/*", "*/raft/objects/coordination.py", "*/raft/objects/timers.py"]
+REPLAY = ["*/raft/objects/earlier/*", "*/raft/objects/coordination.py", "*/raft/objects/timers.py"]
 ALWAYS_IN_CI = "test_tokens_grow"
 """Its results depend on the state before a restore, which no branch shows."""
 

@@ -5,12 +5,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from raft.cli import data as commands
 from raft.cli import main as cli
 from raft.cli.cluster_options import Cluster
 from raft.errors import CommandError
 from raft.node.watchdog.calls import Watchdog
 from raft.objects import BlockingProxy
+from raft.objects.cli import data as commands
 from raft.objects.durable.running import data
 from tests.node.deployment import Deployment, roll_out
 from tests.objects.durable.releases import Release

@@ -5,10 +5,10 @@ import sys
 import pytest
 
 from raft.internal_interfaces import MigrationFailed
+from raft.objects.cli.migrated_rows import describe_samples
 from raft.objects.durable.schema.evolution import recorded_in
 from raft.objects.durable.state.store import TYPES
 from raft.objects.durable.values import pack
-from raft.replay.migrated_rows import describe_samples
 from tests.objects.durable.releases import Release
 from tests.objects.durable.test_migrations import migrating
 

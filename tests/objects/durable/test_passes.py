@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from raft.cli.timers import _shortened
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import MigrationFailed
+from raft.objects.cli.timers import _shortened
 from raft.objects.durable.rows import added_rows
 from raft.objects.durable.timers import passes, timer_runs
 from raft.objects.timers import CANCEL, LIST

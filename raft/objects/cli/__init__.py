@@ -1,0 +1,1 @@
+"""The commands `raft data`, `raft timers`, `raft worker`, `raft release` and `raft convert`."""

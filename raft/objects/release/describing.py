@@ -1,0 +1,250 @@
+"""Describes a release, with the converters that its nodes, proxies and workers use."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from hashlib import sha256
+from itertools import count
+from types import GenericAlias
+from typing import Any
+
+import attrs
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from raft.objects.base import renamed_in_bases
+from raft.objects.durable.indexes.definition import Definition
+from raft.objects.durable.methods.operations import Operation
+from raft.objects.durable.methods.refusals import RefusalType
+from raft.objects.durable.queues.job_classes import enqueued_by
+from raft.objects.durable.rows.declaration import decorated_defaults
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.shared_fields import unforwarded
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.state.store import Store
+from raft.objects.durable.timers.timer_claims import HiddenFields
+from raft.objects.durable.values import pack, unpack
+from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.job_names import all_names
+from raft.objects.durable.values.marks import without_marks
+from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.shapes import Misfit, Part, Shape
+from raft.objects.methods import Refusal as RefusalError
+from raft.objects.release import constraints
+from raft.objects.release.description import (
+    FORMAT,
+    KINDS,
+    Constrained,
+    Description,
+    Index,
+    Member,
+    Method,
+    Queue,
+    Refusal,
+    Type,
+    constraints_of,
+    to_json,
+)
+from raft.objects.table import MISSING, Table
+from raft.objects.worker import Worker
+
+
+def served_from(instance: object) -> Served:
+    """Take an object as a node does at its start; raise `BadConfiguration` where that would."""
+    return Served(instance, HiddenFields, Store())
+
+
+def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
+    """Return the description of a class and its workers."""
+    kind, writer = served.kind, _Writer(served.kind._retired)
+    fields = {each.stored_name: _field(each) for each in served.fields}
+    operations = sorted(served.operations, key=lambda each: each.stored_name)
+    # The names of txraft's own refusals begin with "$".
+    refusals = sorted(each for each in served.plan.refusals.items() if each[0][0] != "$")
+    return Description(
+        FORMAT,
+        served.plan.name,
+        kind._version,
+        writer.members(fields),
+        {
+            it.name: _index(it, writer)
+            for it in sorted(served.indexes.definitions.values(), key=lambda it: it.name)
+        },
+        {each.stored_name: _method(each, writer) for each in operations},
+        {name: _refusal(each, kind._renamed, writer) for name, each in refusals},
+        _queues(kind, workers, writer),
+        writer.types,
+        dict(_initial_digests(served)),
+        [f"{each.__name__}() for version {at}" for at, each in served.plan.migrations.items()],
+    )
+
+
+def _initial_digests(served: Served) -> Iterator[tuple[str, str]]:
+    """Yield the declared defaults. Those of a factory or `__init__` may vary by process."""
+    defaults = decorated_defaults(served.kind)
+    for field in served.plan.new_fields():
+        value = defaults.get(field.name, getattr(served.kind, field.name, MISSING))
+        with suppress(Misfit):
+            field.begin_with(unforwarded(value) if isinstance(value, Table) else value)
+            if writes := field.initial_writes():
+                content = pack([(key * field.is_table, row) for _, key, row in writes])
+                yield field.stored_name, sha256(content).hexdigest()[:8]
+
+
+def _shape(node: Node, own: Shape | None = None) -> Shape:
+    """Return the shape of a converter, in which the fields of records have their constraints."""
+    shape = own or node.shape()
+    if shape.back:
+        return shape
+    fields: dict[str, Part] = {}
+    if isinstance(node, Record):
+        for slot in node.slots:
+            part = shape.fields[slot.stored_name]
+            inner, found = _shape(slot.node, part.shape), constraints.of_field(node.cls, slot.name)
+            fields[slot.stored_name] = Constrained(
+                inner, part.optional, part.default, part.names, constraints=found
+            )
+    return replace(shape, items=tuple(map(_shape, node.items, shape.items)), fields=fields)
+
+
+def _field(field: Field) -> Part:
+    shape, hint = _shape(field.node), field.types[-1]
+    if field.is_table:
+        shape, hint = Shape("table", (field.key_shape, shape)), GenericAlias(dict, field.types)
+    return Constrained(shape, names=(field.name,), constraints=constraints.of_annotation(hint))
+
+
+def _index(definition: Definition, writer: _Writer) -> Index:
+    return Index(
+        definition.field.stored_name,
+        writer.type(definition.values.key_shape),
+        definition.is_unique,
+        "" if definition.target is None else definition.target.stored_name,
+    )
+
+
+def _method(operation: Operation, writer: _Writer) -> Method:
+    arguments = {
+        name: Constrained(
+            _shape(node),
+            name not in operation.required,
+            constraints=constraints.of_annotation(operation.hints[name]),
+        )
+        for name, node in operation.arguments.items()
+    }
+    return Method(
+        "command" if operation.is_command else "query",
+        writer.type(_shape(operation.result)),
+        writer.members(arguments),
+        "" if operation.name == operation.stored_name else operation.name,
+        bool(operation.recurrence),
+        " ".join(str(each) for each in operation.recurrence or () if each is not None),
+    )
+
+
+def _refusal(refusal: RefusalType, renamed: Mapping[str, str], writer: _Writer) -> Refusal:
+    kind = refusal.kind
+    bases = [
+        it for it in kind.__mro__[1:] if issubclass(it, RefusalError) and it is not RefusalError
+    ]
+    listed: Any = attrs.fields if attrs.has(kind) else dataclasses.fields
+    missing = attrs.NOTHING, dataclasses.MISSING
+    fields = {}
+    for each in listed(kind) if refusal.has_fields else ():
+        defaults = each.default, getattr(each, "default_factory", attrs.NOTHING)
+        is_optional = not each.init or any(it not in missing for it in defaults)
+        fields[each.name] = Part(_shape(refusal.fields[each.name]), is_optional)
+    return Refusal(
+        [RefusalType(each, renamed).stored_name for each in bases],
+        writer.members(fields),
+        "" if kind.__name__ == refusal.stored_name else kind.__name__,
+    )
+
+
+def _queues(kind: Any, workers: Sequence[Worker], writer: _Writer) -> dict[str, Queue]:
+    renamed = renamed_in_bases(kind)
+    enqueued: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
+    handled: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
+    for queue, cls in enqueued_by(kind):
+        with suppress(Misfit):
+            if (shape := _shape(node_of(cls, renamed))).kind == "record":
+                enqueued[queue][shape.tag] = shape
+    for dispatcher in (it for worker in workers for it in worker._dispatchers()):
+        queue = dispatcher.queue
+        for tag, hint in dispatcher.hints().items():
+            shape = _shape(node_of(hint, renamed))
+            handled[queue][tag and shape.tag] = shape
+        for tag in enqueued[queue].keys() - handled[queue].keys():
+            with suppress(LookupError):
+                hint = dispatcher.hint_for(all_names(tag, renamed))
+                handled[queue][tag] = _shape(node_of(hint, renamed))
+
+    def written(shapes: Mapping[str, Shape]) -> dict[str, str]:
+        return {tag: writer.type(shapes[tag]) for tag in sorted(shapes)}
+
+    return {at: Queue(written(enqueued[at]), written(handled[at])) for at in sorted(enqueued)}
+
+
+class _Writer:
+    """Writes shapes as strings, and collects the `types` that those name."""
+
+    def __init__(self, retired: Sequence[str]) -> None:
+        self.types: dict[str, Type] = {}
+        self._owners = {each.partition(".")[0] for each in retired}
+
+    def members(self, parts: Mapping[str, Part], depth: int = 0) -> dict[str, Member]:
+        found = {}
+        for at, part in sorted(parts.items()):
+            name = (at, *part.names)[-1]
+            default = to_json(without_marks(unpack(part.default))[0]) if part.default else UNSET
+            is_optional = part.optional and not part.default
+            text, declared = self.type(part.shape, depth), constraints_of(part)
+            found[at] = Member(text, name * (name != at), is_optional, default, declared)
+        return found
+
+    def type(self, shape: Shape, depth: int = 0) -> str:
+        if shape.tagged:
+            return f"tagged[{self.type(replace(shape, tagged=False), depth)}]"
+        # The order within a union or a Literal depends on the caches of `typing`.
+        is_union = shape.kind == "union"
+        inner = sorted(shape.items, key=_place_in_union) if is_union else shape.items
+        items = [self.type(each, depth) for each in inner]
+        if shape == Shape(shape.kind, shape.items):
+            if is_union and items[1:]:
+                return " | ".join(items)
+            if shape.kind in KINDS:
+                return f"{shape.kind}[{', '.join(items)}]" if items else shape.kind
+        found = Type(
+            shape.kind,
+            items,
+            self.members(shape.fields, depth + 1),
+            [*map(to_json, sorted(shape.values, key=ascii))],
+            {name: to_json(each) for name, each in shape.members.items()},
+            shape.name,
+            # Only `retired` needs a base's name, and those of libraries vary with their versions.
+            [*shape.classes[:1], *filter(self._owners.__contains__, shape.classes[1:])],
+            shape.recursive,
+            shape.back and depth + 2 - shape.back,
+            shape.extras,
+        )
+        name = (*shape.classes, "Literal" if shape.kind == "enum" else shape.kind)[0]
+        return self._label(re.sub(r"[][,| ]", "_", name) + "^" * bool(shape.back), found)
+
+    def _label(self, name: str, found: Type) -> str:
+        """Return the key of a type. Namesakes, and the uses of a generic class, get numbers."""
+        labels = (f"{name}#{number}" if number > 1 else name for number in count(1))
+        # In Python, the value 1 equals True.
+        return next(
+            each
+            for each in labels
+            if each not in KINDS and ascii(self.types.setdefault(each, found)) == ascii(found)
+        )
+
+
+def _place_in_union(shape: Shape) -> tuple[bool, str]:
+    return shape.kind == "None", shape.tag

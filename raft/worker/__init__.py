@@ -1,5 +1,0 @@
-"""Workers, which run the handlers of jobs in threads, in asyncio or in the reactor."""
-
-from raft.worker.worker import Worker
-
-__all__ = ["Worker"]
