@@ -14,20 +14,25 @@ blocked.
 `AsyncNode` runs a node of the cluster on the program's own loop.
 """
 
+from typing import TYPE_CHECKING
+
+from raft.add_ons import export_lazily
 from raft.aio.client import AsyncClient
 from raft.aio.node import AsyncNode
-from raft.coordination.aio import (
-    AsyncCoordination,
-    AsyncCounter,
-    AsyncElection,
-    AsyncHold,
-    AsyncItem,
-    AsyncLease,
-    AsyncLock,
-    AsyncQueue,
-    AsyncSuccession,
-    AsyncWatch,
-)
+
+if TYPE_CHECKING:
+    from raft.coordination.aio import (
+        AsyncCoordination,
+        AsyncCounter,
+        AsyncElection,
+        AsyncHold,
+        AsyncItem,
+        AsyncLease,
+        AsyncLock,
+        AsyncQueue,
+        AsyncSuccession,
+        AsyncWatch,
+    )
 
 __all__ = [
     "AsyncClient",
@@ -43,3 +48,5 @@ __all__ = [
     "AsyncSuccession",
     "AsyncWatch",
 ]
+
+export_lazily(globals(), "raft.coordination.aio")

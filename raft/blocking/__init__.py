@@ -6,11 +6,9 @@
 `BlockingClient` does not import Twisted. `BlockingCoordination` does, when it is first used.
 """
 
-from __future__ import annotations
-
-import importlib
 from typing import TYPE_CHECKING
 
+from raft.add_ons import export_lazily
 from raft.blocking.client import BlockingClient
 
 if TYPE_CHECKING:
@@ -41,16 +39,4 @@ __all__ = [
     "BlockingWatch",
 ]
 
-
-def _load(name: str) -> object:
-    if name not in __all__:
-        raise AttributeError(f"module 'raft.blocking' has no attribute {name!r}")
-    return getattr(importlib.import_module("raft.coordination.blocking"), name)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = _load
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+export_lazily(globals(), "raft.coordination.blocking")

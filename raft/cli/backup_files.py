@@ -9,24 +9,18 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import chain
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO
 
 import click
 from attrs import frozen
 
+from raft import add_ons
 from raft.cli.standard_streams import is_same_file
 from raft.errors import BadBackup, StateMachineFailed
 from raft.formats.backup_file import Backup, BackupReader, Stream
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.security.keys import Keyring
-
-PLAIN_BYTES: Final = 32 << 20
-SECRET_BYTES: Final = 512 << 20
-"""A database up to these sizes is checked in memory. An encrypted one should reach no disk."""
-
-_SQLITE_MAGIC: Final = b"SQLite format 3\0"
 
 
 @contextmanager
@@ -105,13 +99,14 @@ class _Copying:
 @contextmanager
 def copying(stream: Stream) -> Iterator[tuple[Stream, BinaryIO]]:
     """Yield `stream` so that what is read from it goes into a temporary file, and that file."""
-    with _scratch() as directory, (directory / "backup").open("wb") as copy:
+    with scratch() as directory, (directory / "backup").open("wb") as copy:
         source: Any = _Copying(stream.file, copy)
         yield Stream(stream.name, source), copy
 
 
 @contextmanager
-def _scratch() -> Iterator[Path]:
+def scratch() -> Iterator[Path]:
+    """Yield a temporary directory, and explain the error if its disk is full."""
     path = make_scratch("raft-backup-")
     try:
         yield Path(path)
@@ -141,31 +136,7 @@ def verify_content(source: str | Stream, keys: Keyring) -> Backup:
                 database = machine_chunks(content)
             except StateMachineFailed as error:
                 raise BadBackup(f"{reader.path}: {': '.join(error.args)}") from error
-            _check_database(database, SECRET_BYTES if reader.key_id else PLAIN_BYTES)
+            add_ons.load(add_ons.CHECK_DATABASE_BACKUP)(database, bool(reader.key_id))
         for _ in content:
             pass
         return reader.description()
-
-
-def _check_database(chunks: Iterator[bytes], memory_bytes: int) -> None:
-    """Check a database in memory if it has at most `memory_bytes`, and otherwise in a file."""
-    import sqlite3
-
-    from raft.sqlite.damage import check_backup
-
-    memory_bytes = memory_bytes if hasattr(sqlite3.Connection, "deserialize") else 0
-    held = bytearray()
-    for chunk in chunks:
-        held += chunk
-        if len(held) > max(memory_bytes, len(_SQLITE_MAGIC)):
-            break
-    # A subclass may have a format of its own. A page that a disk has lost repeats one byte.
-    if not held.startswith(_SQLITE_MAGIC) and len(set(held[: len(_SQLITE_MAGIC)])) != 1:
-        return
-    if len(held) <= memory_bytes:
-        check_backup(held)
-        return
-    with _scratch() as directory:
-        with (directory / "database").open("wb") as file:
-            file.writelines(chain([held], chunks))
-        check_backup(directory / "database")

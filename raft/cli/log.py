@@ -11,6 +11,7 @@ from typing import Any, Final
 import click
 from attrs import asdict
 
+from raft import add_ons
 from raft.cli.cluster_options import NODE_FILE, json_option
 from raft.cli.json_output import print_result, to_json
 from raft.cli.key_options import key_options
@@ -144,13 +145,8 @@ def verify(directory: str, keys: Keyring, as_json: bool) -> None:
 
 def _marked_database(directory: Path) -> list[Damage]:
     """Return the damage that the node has recorded for its SQLite database."""
+    # Other state machines work on a Python without sqlite3.
     if not any(directory.glob("*.sqlite")):
         return []
-    # Other state machines work on a Python without sqlite3.
-    from raft.sqlite.damage import DatabaseDamaged, refuse_marked
-
-    try:
-        refuse_marked(directory)
-    except DatabaseDamaged as error:
-        return [Damage(str(directory), 0, f"the database is damaged ({error.args[0]})")]
-    return []
+    damage = add_ons.load(add_ons.RECORDED_DATABASE_DAMAGE)(directory)
+    return [Damage(str(directory), 0, damage)] if damage else []

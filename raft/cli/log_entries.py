@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from raft import add_ons
 from raft.codec import PLAIN
 from raft.errors import RaftError
 from raft.formats.records import NO_OP_PAYLOAD, Kind, Record, decode_configuration
 from raft.node.log.entries import entry_of
-from raft.objects.durable.state.store import FIELDS
-from raft.replica import chain
 from raft.replica.machine import CommandContext
 from raft.replica.snapshot_format import unwrap
 from raft.storage.repair.inspection import StoppedLog
@@ -50,14 +49,6 @@ def _no_op_before(log: StoppedLog, index: int) -> bytes:
     return unwrap(log.snapshots.open(nearest)[1], known=None).header.seed
 
 
-def _tables(record: Record) -> dict[str, dict[str, int]]:
-    """Count the rows that an entry stores and deletes, by the first name of each field."""
-    found: dict[str, dict[str, int]] = {}
-    for table, key, row in (
-        chain.decode(record.payload).writes if record.kind == Kind.OUTCOME else ()
-    ):
-        name = key.decode() if table == FIELDS else table
-        if not name.startswith(("$", "_raft_")):
-            counts = found.setdefault(name, {"stored": 0, "deleted": 0})
-            counts["deleted" if row is None else "stored"] += 1
-    return found
+def _tables(record: Record) -> Any:
+    is_outcome = record.kind == Kind.OUTCOME
+    return add_ons.load(add_ons.CHANGED_TABLES)(record.payload) if is_outcome else {}

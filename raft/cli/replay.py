@@ -174,8 +174,8 @@ def _attempt(request: _Request, first: int | None, check_signals: Callable[[], N
     with ExitStack() as stack:
         with progress("Reading"):
             log = stack.enter_context(stopped_log(directory, request.keys))
-            only_migrates = request.migrate and not (request.compare or request.record)
-            source = Source.of(log, first, request.last, as_a_node=only_migrates)
+            only_switches = request.migrate and not (request.compare or request.record)
+            source = Source.of(log, first, request.last, as_a_node=only_switches)
             recording = Recording.read(request.compare, request.keys) if request.compare else None
         writer = None
         if request.record is not None:

@@ -20,7 +20,7 @@ from raft.cli.tables import printable
 from raft.codec import PLAIN, UNREADABLE
 from raft.errors import BadCommand, RaftError, from_wire
 from raft.formats.records import Kind
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.node.log.entries import entry_of
 from raft.replay.recording import RecordingWriter
 from raft.replay.report import Difference, Report
@@ -71,7 +71,7 @@ class Replayed:
                 click.echo(to_json(_value(report.answer[1])))
         for error in self._exceptions() if with_traceback else ():
             print_traceback(error)
-        if report.failure is not None and isinstance(report.failure.__cause__, MigrationFailed):
+        if report.failure is not None and isinstance(report.failure.__cause__, SwitchFailed):
             raise click.ClickException(_text(report.failure))
         if report.failure is not None:
             raise click.ClickException(

@@ -1,5 +1,7 @@
 """raft upgrade: make an upgrade permanent."""
 
+# The format of the status forces the names of some keys of a `Durable` class here.
+
 from __future__ import annotations
 
 from contextlib import suppress

@@ -10,10 +10,10 @@ import click
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, consistency_options
 from raft.cli.json_output import from_json
+from raft.cli.key_machines import usage_of
 from raft.cli.kv import Context
 from raft.cli.kv_transfer import has_keys
 from raft.codec import LIMIT_OF_NODES, PLAIN
-from raft.coordination.cli.group import usage_of
 from raft.errors import RaftError
 from raft.machines.json_places import with_place
 from raft.text_files import decode_text

@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from pathlib import Path
 
+from raft import add_ons
 from raft.config.readers import as_text, nearest, shown
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
 
 MACHINES: Mapping[str, str] = {
     "kv": "raft.machines.kv:KeyValueStore",
-    "coordination": "raft.coordination.machine:CoordinationMachine",
     "echo": "raft.machines.echo:Echo",
-    "sqlite": "raft.sqlite:SQLiteDatabase",
     "stack": "raft.machines.stack:Stack",
+    **add_ons.MACHINES,
 }
 """The built-in state machines, by the name that `node.machine` gives them."""
 

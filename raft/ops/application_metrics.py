@@ -1,8 +1,4 @@
-"""Prometheus metrics of methods, tables, indexes, queues, limits, schedules and passes.
-
-The class's declarations bound the number of series, except for queues, of which the status lists
-only some. Passes are summed by their method, because their names often have a date or an id.
-"""
+"""The Prometheus metrics that the add-ons declare, which come from lists in the status."""
 
 from __future__ import annotations
 
@@ -16,45 +12,9 @@ from prometheus_client.core import (
     Metric,
 )
 
-LISTS: Final = {
-    ("methods", "method"): (
-        ("method_calls_total", "calls", "Calls that this node has run; sum them over the nodes."),
-        ("method_refusals_total", "refusals", "The calls that ended with a refusal."),
-        ("method_failures_total", "failures", "The calls that failed or were interrupted."),
-    ),
-    ("tables", "table"): (
-        ("table_rows", "rows", "The number of rows."),
-        ("table_bytes", "size_bytes", "The table's part of `raft_state_bytes`."),
-    ),
-    ("indexes", "index"): (
-        ("index_entries", "entries", "The number of entries."),
-        ("index_bytes", "size_bytes", "The index's part of `raft_state_bytes`."),
-        ("index_failed_rows", "failed_rows", "Rows left out, because the function raises."),
-        ("index_duplicates", "duplicates", "Entries of a unique index that repeat a value."),
-        ("index_broken_references", "broken_references", "Entries that refer to a missing row."),
-    ),
-    ("queues", "queue"): (
-        ("queue_waiting_jobs", "waiting", "Jobs that wait for a worker."),
-        ("queue_delayed_jobs", "delayed", "Jobs that wait for their delay or backoff."),
-        ("queue_running_jobs", "running", "Jobs that a worker has."),
-        ("queue_failed_jobs", "failed", "Jobs without attempts left."),
-        ("queue_oldest_seconds", "oldest_seconds", "How long the oldest waiting job has waited."),
-    ),
-    ("limits", "limit"): (
-        ("limit_used", "used", "How much of each limit is used."),
-        ("limit_maximum", "limit", "The value of each limit."),
-    ),
-    ("schedules", "method"): (
-        ("schedule_last_timestamp_seconds", "last_at", "The planned date of the last run."),
-        ("schedule_next_timestamp_seconds", "next_at", "The planned date of the next run."),
-    ),
-    ("passes", "method"): (
-        ("pass_rows", "total", "The rows that the running passes had at their start."),
-        ("pass_done_rows", "done", "The rows for which those passes have taken effect."),
-        ("pass_refused_rows", "refused", "The rows that those passes have skipped by a refusal."),
-        ("pass_failed_rows", "failed", "The rows that have failed in those passes."),
-    ),
-}
+from raft.ops.problems import ADD_ONS
+
+LISTS: Final = {at: it for each in ADD_ONS for at, it in getattr(each, "METRICS", {}).items()}
 """By a list in the status and a label: each metric's name, its key in an entry, and its help."""
 
 DURATIONS: Final = "method_seconds", "How long calls ran on this node, without their replication."

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import copy
-import time
-from random import Random
 from typing import Final
 
 from raft.codec import ENCODE_ERRORS, Codec
 from raft.codec.encoding import limiting_answers
 from raft.errors import StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX
-from raft.internal_interfaces import MigrationFailed, at_row
-from raft.objects.interfaces import ILeadingMachine, Migrated
+from raft.internal_interfaces import IClassMachine, Write
 from raft.replica import Replica, Result
-from raft.replica.machine import LeaderContext
 from raft.replica.outcomes import Outcomes, where
 from raft.replica.queries import LONG
 
@@ -109,28 +105,12 @@ class ReplayingReplica(Replica):
         if self._notes is not None:
             self.transfer.commit(self._notes)
 
-    def migrate_as_leader(self) -> Migrated:
-        """Switch a `Durable` class to this code's schema, and return what that changes.
-
-        Raises:
-            StateMachineFailed: a migration has failed.
-        """
-        machine = ILeadingMachine(self.machine)
-        migrated = Migrated([], [])
-        if machine.active_schema:
-            index, time_seconds = self.last_applied + 1, self.last_time_us / 1_000_000
-            context = LeaderContext(
-                self.last_applied_term, Random(), time.time, time_seconds, index
-            )
-            try:
-                migrated = machine.migration(context).run()
-            except MigrationFailed as error:
-                text = f"the switch to this code's schema would not happen: {error}"
-                raise StateMachineFailed(text + at_row(error.row)) from error
+    def switch_schema(self, writes: list[Write]) -> None:
+        """Switch a `Durable` class to this code's schema as an entry with these `writes` would."""
+        machine = IClassMachine(self.machine)
         self._enter(self.last_applied + 1, self.last_applied_term, *[self.last_time_us] * 2)
         machine.switch_schema(machine.schema)
-        machine.put([migrated.writes], b"", self._context)
-        return migrated
+        machine.put([writes], b"", self._context)
 
     @limiting_answers(False)
     def ask(self, payload: bytes) -> Result:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import time
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,12 +12,11 @@ from typing import Final
 
 from attrs import frozen
 
+from raft import add_ons
 from raft.codec import Codec
 from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
 from raft.interfaces import SnapshotMeta
-from raft.internal_interfaces import describe_changes
-from raft.objects.cli.migrated_rows import describe_samples
 from raft.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
 from raft.replay.recording import Entry, Recording, RecordingWriter, State
 from raft.replay.replica import ReplayingReplica
@@ -54,7 +52,7 @@ class Options:
         query: an encoded query to run after the last entry.
         state_every: the entries between two recorded states; None lets their size decide, and 0
             turns off all hashing of states.
-        migrates: whether to switch to the code's own schema after the last entry.
+        tries_switch: whether to switch to the code's own schema after the last entry.
         save: stores a snapshot of the state after the last entry, and returns a note.
     """
 
@@ -62,7 +60,7 @@ class Options:
     recording: Recording | None = None
     query: bytes | None = None
     state_every: int | None = None
-    migrates: bool = False
+    tries_switch: bool = False
     save: Callable[[SnapshotMeta, Iterator[bytes]], str] | None = None
 
 
@@ -175,7 +173,7 @@ class _Run:
                 # A restore whose last entry is not replayed has not changed the state.
                 replica.restorations.current = None
                 self.report.note(self._options.save(*replica.snapshot()))
-            self._migrate(replica)
+            self._try_switch(replica)
             if restores and self._hashes_states and replica.restorations.current is None:
                 self._check_restore(replica, restores)
             if self._options.query is not None:
@@ -206,42 +204,27 @@ class _Run:
             self.report.note(f"Error: {each.text}")
         self.report.is_restored_whole = not findings and index > self._source.snapshot_index
 
-    def _migrate(self, replica: ReplayingReplica) -> None:
-        """Try the pending schema switch if `migrates` is set, or else note that one is pending."""
+    def _try_switch(self, replica: ReplayingReplica) -> None:
+        """Try the pending switch if the options ask for that, or else note that it is pending."""
         machine, report = replica.class_machine, self.report
         if replica.class_machine is not None and replica.class_machine.active_schema:
             report.note("The log of a Durable class holds rows, so no command was run again.")
         versions = replica.versions
         has_own_switch = machine is None and not is_built_in(type(replica.machine))
-        if self._options.migrates and has_own_switch and versions.active < versions.newest:
+        if self._options.tries_switch and has_own_switch and versions.active < versions.newest:
             with _as_a_node():
                 replica.switch_to_newest_version()
             report.note(f"The switch to version {versions.newest} succeeds.")
         elif machine is None or machine.active_schema in (b"", machine.schema):
-            if self._options.migrates:
+            if self._options.tries_switch:
                 report.note("No switch is waiting after the replayed entries, so none was tried.")
+        elif self._options.tries_switch:
+            with _as_a_node():
+                notes = add_ons.load(add_ons.TRY_SCHEMA_SWITCH)(replica)
+            for each in notes:
+                report.note(each)
         else:
-            self._migrate_durable(replica)
-
-    def _migrate_durable(self, replica: ReplayingReplica) -> None:
-        if not self._options.migrates:
-            self.report.note("This code has a new schema. Use --migrate to try the switch to it.")
-            return
-        began = time.monotonic()
-        with _as_a_node():
-            migrated = replica.migrate_as_leader()
-        # The other tables hold the plain fields, the recorded types and the timers.
-        count = len({it[:2] for it in migrated.writes if not it[0].startswith(("$", "_raft_"))})
-        self.report.note(
-            f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s, and "
-            f"changes {count:,} row{'' if count == 1 else 's'} of tables."
-        )
-        if changes := describe_changes(migrated.changed_fields):
-            self.report.note(f"It {changes}.")
-        for each in migrated.row_counts:
-            self.report.note(f"{'Warning:' if each.after < each.before else 'With it,'} {each}.")
-        for paragraph in describe_samples(migrated.samples):
-            self.report.note(paragraph)
+            report.note("This code has a new schema. Use --migrate to try the switch to it.")
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
+from raft import add_ons
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.storage.repair.inspection import StoppedLog
 
@@ -96,8 +97,7 @@ def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
         if index <= survey.snapshot_index:
             starts.append(index)
     if starts[1:] and log.snapshots.verify(starts[-1]).machine == "objects":
-        from raft.objects.earlier.detection import is_former
-
+        is_former = add_ons.load(add_ons.IS_FORMER_CLASS)
         # A class that has switched to `Durable` under 0.10 has kept what came before the switch.
         while starts[1:] and is_former(
             log.snapshots.verify(starts[0]) if starts[0] else None,

@@ -24,34 +24,26 @@ A difference in `order` alone does not count.
 from __future__ import annotations
 
 import hashlib
-import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
 
+from raft import add_ons
 from raft.codec import PLAIN
-from raft.coordination.machine import CoordinationMachine
 from raft.interfaces import IStateMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.slices import unpacked
-from raft.objects.durable.machine import DurableMachine
-from raft.objects.table import MISSING
 from raft.replica import Replica
-from raft.replica.machine import Machine
-from raft.sqlite import SQLiteDatabase
+from raft.replica.machine import Machine, is_built_in
 
 BYTES: Final = "bytes"
 CONTENT: Final = "content"
 ORDER: Final = "order"
-_TABLES: Final = ("keys", "leases", "places", "takers", "items", "timers")
-_ADDED_TABLES: Final = ("finished", "notes")
 
-_decode: Final = msgspec.msgpack.decode
-_Rows = Iterator[tuple[str, Any]]
+Rows = Iterator[tuple[str, Any]]
 
 
 class StateHash(msgspec.Struct, frozen=True):
@@ -80,11 +72,11 @@ def hash_state(replica: Replica) -> tuple[StateHash, int] | None:
     """
     if replica.versions.is_behind or (replica.schemas and not replica.schemas.active_schema):
         return None
-    method, rows = _method_of(replica.machine)
+    method, rows = _rows_of(replica)
     sums: defaultdict[str, int] = defaultdict(int)
     size_bytes = 0
     try:
-        for part, row in rows(replica.machine):
+        for part, row in rows:
             content = PLAIN.encode_canonical(row)
             sums[part] += int.from_bytes(hashlib.blake2b(content, digest_size=16).digest(), "big")
             # A row of the method `bytes` stands for as many bytes as it counts.
@@ -97,23 +89,24 @@ def hash_state(replica: Replica) -> tuple[StateHash, int] | None:
     return StateHash(method, parts), size_bytes
 
 
-def _method_of(machine: IStateMachine) -> tuple[str, Callable[[Any], _Rows]]:
+def _rows_of(replica: Replica) -> tuple[str, Rows]:
+    """Return the method that suits the state machine, and the rows that it gives."""
+    machine = replica.machine
     # A subclass with its own `snapshot` may have more state, in another format.
-    snapshot = getattr(type(machine), "snapshot", None)
-    if isinstance(machine, DurableMachine):
-        return "durable", _durable_rows
-    if snapshot is KeyValueStore.snapshot:
-        return "kv", _kv_rows
-    if snapshot is CoordinationMachine.snapshot:
-        return "coordination", _coordination_rows
-    if snapshot is SQLiteDatabase.snapshot:
-        return "sqlite", _sqlite_rows
+    author = next((it for it in type(machine).__mro__ if "snapshot" in vars(it)), object)
+    if author is KeyValueStore:
+        return "kv", _kv_rows(machine)
+    if replica.class_machine is not None:
+        return "durable", add_ons.load(add_ons.STATE_ROWS["durable"])(machine)
+    if is_built_in(author) and (name := vars(author).get("machine_name")) in add_ons.STATE_ROWS:
+        return name, add_ons.load(add_ons.STATE_ROWS[name])(machine)
     if Machine(machine).on_disk is not None:
         raise NoHash("the snapshots of a machine on disk may differ for equal states")
-    return BYTES, _byte_rows
+    return BYTES, _byte_rows(machine)
 
 
-def _chunks(machine: IStateMachine) -> Iterator[bytes]:
+def snapshot_chunks(machine: IStateMachine) -> Iterator[bytes]:
+    """Yield the chunks of a snapshot, and close it."""
     chunks = machine.snapshot()
     try:
         yield from chunks
@@ -122,67 +115,22 @@ def _chunks(machine: IStateMachine) -> Iterator[bytes]:
             close()
 
 
-def _pairs(values: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+def pairs(values: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+    """Group `values`, in which keys and rows alternate."""
     rest = iter(values)
     return zip(rest, rest, strict=True)
 
 
-def _kv_rows(machine: IStateMachine) -> _Rows:
-    values = chain.from_iterable(unpacked(_chunks(machine)))
-    for pair in islice(_pairs(values), 1, None):
+def _kv_rows(machine: IStateMachine) -> Rows:
+    values = chain.from_iterable(unpacked(snapshot_chunks(machine)))
+    for pair in islice(pairs(values), 1, None):
         yield "keys", pair
 
 
-def _coordination_rows(machine: CoordinationMachine) -> _Rows:
-    slices: Iterator[list[Any]] = unpacked(_chunks(machine))
-    yield "head", _decode(next(slices)[1])
-    names = chain(_TABLES, _ADDED_TABLES[: machine.active_version - 1], ["history"])
-    name = ""
-    for values in slices:
-        if len(values) == 1:
-            name = next(names)
-        else:
-            yield from ((name, (key, _decode(row))) for key, row in _pairs(values))
-
-
-def _durable_rows(machine: DurableMachine) -> _Rows:
-    for name, rows in machine.store.items():
-        yield from ((name, pair) for pair in rows.forwards(MISSING))
-    for name, row in _coordination_rows(machine.coordination):
-        yield f"coordination {name}", row
-
-
-def _sqlite_rows(machine: SQLiteDatabase) -> _Rows:
-    with closing(sqlite3.connect(machine.path)) as database:
-        listed = "SELECT type, name, sql FROM sqlite_schema WHERE tbl_name != '_raft_notes'"
-        schema = database.execute(listed).fetchall()
-        yield from (("sqlite_schema", row) for row in schema)
-        selects = {name: _select(database, name) for kind, name, _ in schema if kind == "table"}
-        # Text may be invalid UTF-8, and must hash differently from a blob.
-        database.text_factory = lambda text: (text,)
-        for name, select in selects.items():
-            yield from ((name, row) for row in database.execute(select))
-
-
-def _select(database: sqlite3.Connection, table: str) -> str:
-    """Return the query for all that a table stores; generated columns follow from the others."""
-    names = database.execute("SELECT name FROM pragma_table_info(?)", (table,))
-    rest = f"{', '.join(_quoted(name) for (name,) in names)} FROM {_quoted(table)}"
-    try:
-        database.execute(f"SELECT _rowid_, {rest} LIMIT 0")
-    except sqlite3.OperationalError:
-        return f"SELECT {rest}"
-    return f"SELECT _rowid_, {rest}"
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
-
-
-def _byte_rows(machine: IStateMachine) -> _Rows:
+def _byte_rows(machine: IStateMachine) -> Rows:
     counts: Counter[int] = Counter()
     digest = hashlib.sha256()
-    for chunk in _chunks(machine):
+    for chunk in snapshot_chunks(machine):
         counts.update(chunk)
         digest.update(chunk)
     yield from ((CONTENT, pair) for pair in counts.items())

@@ -1,5 +1,1 @@
-"""The built-in machine for a replicated SQLite database; `machine` lists commands and queries."""
-
-from raft.sqlite.machine import SQLiteDatabase
-
-__all__ = ["SQLiteDatabase"]
+"""The add-on with the replicated SQLite database. `machine` lists its commands and queries."""

@@ -191,7 +191,7 @@ def rewritten(source, keys=Keyring(), content=None):  # noqa: B008
 def test_the_check_of_a_backup_finds_a_damaged_page(
     tmp_path, monkeypatch, capsys, key_file, damage, is_encrypted
 ):
-    monkeypatch.setattr("raft.cli.backup_files.PLAIN_BYTES", 0)
+    monkeypatch.setattr("raft.sqlite.cli.damage.PLAIN_BYTES", 0)
     # The content of an encrypted backup must not get into a temporary file.
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "none" if is_encrypted else tmp_path))
     path = rewritten(backup_with(tmp_path, damage=damage), Keyring((KEY,), is_encrypted))

@@ -35,25 +35,29 @@ JOBS = {
         "Has the status page, metrics, probes and the JSON API. The node imports it, and gives it"
         " its status and the calls that it may make."
     ),
-    "objects": (
-        "Makes a state machine of a typed class. It stands [on top of the "
-        "node](#how-a-class-joins-a-node): without this folder, a node with a hand-written state "
-        "machine still does everything."
+    "aio blocking bridge": (
+        "Offer the client to asyncio and to threads. `raft/bridge/` runs Twisted code for them in "
+        "a background thread."
     ),
-    "coordination worker": ("Provide locks, queues and workers on top of a client."),
-    "aio blocking": (
-        "Offer the same to asyncio and threads. Locks and queues are written once, with "
-        "Deferreds, and `raft/bridge/` runs them in a background thread."
-    ),
-    "machines": ("Has the built-in state machines."),
-    "cli testing tools": (
-        "Have the `raft` command, which uses a node through a client, the test clusters, and the "
-        "programs behind `raft bench`, `chaos`, `release` and `replay`."
+    "machines": ("Has the key-value store, and helpers for snapshots."),
+    "cli replay testing": (
+        "Have the `raft` command, which uses a node through a client, the program behind "
+        "`raft replay`, and the test clusters."
     ),
     "": (
         "Has the errors and interfaces, `raft/config/`, `raft/security/`, all uses of Twisted's "
         "internals in `raft/runtime/`, and the readers of old data in `raft/earlier/`."
     ),
+    "objects": (
+        "The add-on for `Durable` classes and their workers. It makes a state machine of a typed "
+        "class, and stands [on top of the node](#how-a-class-joins-a-node)."
+    ),
+    "coordination": (
+        "The add-on for locks, elections, watches, queues and timers: their state machine, and "
+        "their clients for Twisted, asyncio and threads."
+    ),
+    "sqlite": ("The add-on with the replicated SQLite database, and `raft sql`."),
+    "tools": ("The add-on with `raft bench`, `raft chaos`, and the checker of histories."),
 }
 PLAIN_NODE = """
 import os, sys
@@ -103,7 +107,7 @@ def rounded(count: int) -> str:
 
 def rows() -> Iterator[tuple[str, str, str, str]]:
     for names, (count, loaded) in sizes().items():
-        share = "yes" if loaded > 0.75 * count else "a part" if loaded else "no"
+        share = "yes" if loaded > 0.75 * count else "a part" if loaded > 0.1 * count else "no"
         packages = ", ".join(f"`raft/{each}/`" for each in names.split()) or "the rest"
         yield packages, rounded(count), share, JOBS[names]
 

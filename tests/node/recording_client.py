@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from raft.errors import NotApplied, Timeout
-from raft.testing.history import Open, Recorder
+from raft.tools.checker.history import Open, Recorder
 from tests.node.world import Node, Outcome, Wire
 
 KEYS = ("x", "y")

@@ -9,6 +9,7 @@ from typing import Any, Final, cast
 
 import click
 
+from raft import blocking
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import (
     Cluster,
@@ -19,24 +20,20 @@ from raft.cli.cluster_options import (
 )
 from raft.cli.consent import ask, consent_options
 from raft.cli.json_output import moment, print_result, to_json
+from raft.cli.key_machines import needing_upgrade, usage_of
 from raft.cli.pipes import while_output_is_read
 from raft.cli.tables import print_table, printable
-from raft.errors import CommandError, CommandFailed, HistoryGone, RaftError, Timeout
+from raft.errors import CommandError, HistoryGone, RaftError, Timeout
 
 PAGE: Final = 1000
 GAP: Final = 4
 NUMBER: Final = click.IntRange(0, (1 << 63) - 1)
 
 
-def usage_of(client: BlockingClient) -> dict[Any, Any] | None:
-    """Return the coordination machine's usage and limits, or None for any other state machine."""
-    try:
-        found = client.read(["usage"], consistency="local")
-    except (CommandError, CommandFailed) as error:
-        if getattr(error, "reason", "") == "not-ready":
-            raise
-        return None
-    return found if isinstance(found, dict) and "limits" in found else None
+def coordination_of(cluster: Cluster) -> blocking.BlockingCoordination:
+    """Return a new blocking client for locks and watches, which the caller must close."""
+    options = cluster.client_options() | {"sessions": True}
+    return blocking.BlockingCoordination(cluster.endpoints, **options)
 
 
 @contextmanager
@@ -49,17 +46,6 @@ def connect(cluster: Cluster, **options: Any) -> Iterator[BlockingClient]:
                 "Durable class"
             )
         yield client
-
-
-@contextmanager
-def needing_upgrade(what: str) -> Iterator[None]:
-    """Explain the refusal of a query by a node whose release lacks one of its options."""
-    try:
-        yield
-    except CommandError as error:
-        if error.reason != "bad-command":
-            raise
-        raise click.ClickException(f"{what} needs this release of txraft on all nodes") from error
 
 
 @click.command()
@@ -84,7 +70,7 @@ def watch(cluster: Cluster, as_json: bool, key: str, after: int | None, reload: 
     del as_json
     with while_output_is_read():
         _await_cluster(cluster, gives_up=is_typed("timeout_seconds"))
-    with interruptible(), cluster.coordination() as client, while_output_is_read():
+    with interruptible(), coordination_of(cluster) as client, while_output_is_read():
         try:
             for change in client.watch(key, after=after, reload=reload):
                 stored = {name: value for name, value in change.items if value is not GONE}

@@ -30,6 +30,7 @@ from raft.cli.cluster_options import (
 )
 from raft.cli.waiting import waiting
 from raft.coordination.cli import lock_guard
+from raft.coordination.cli.group import coordination_of
 from raft.coordination.cli.lock_guard import CATCHABLE, Channel, now, wait_for
 from raft.errors import RaftError, Timeout
 
@@ -123,7 +124,11 @@ def lock(
     job = Job(name, command, leave_children)
     cluster = _verified_within(cluster, wait_seconds)
     try:
-        with interruptible(job.ignored), cluster.coordination() as locks, locks.lease(ttl) as lease:
+        with (
+            interruptible(job.ignored),
+            coordination_of(cluster) as locks,
+            locks.lease(ttl) as lease,
+        ):
             wanted, hold = locks.lock(name, lease=lease), None
             with suppress(Timeout), waiting(f"the lock {name!r}", wait_seconds):
                 hold = wanted.try_acquire() if no_wait else wanted.acquire(wait_seconds)

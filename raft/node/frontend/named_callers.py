@@ -78,7 +78,7 @@ class NamedCaller:
     def permitted(self, query: bytes) -> bytes:
         """Return the encoded query that runs for this caller.
 
-        The text of a job's error may have a secret of its worker, so only admins get it.
+        The error of a queue's item may have a secret of its consumer, so only admins get it.
         """
         if b"failed" not in query or RANKS[self.name.role] >= RANKS["admin"]:
             return query
@@ -106,7 +106,7 @@ class NamedCaller:
         """
         for session in sessions:
             nonce = session[-NONCE_BYTES:]
-            # During a migration to TLS, sessions may have been opened without a name.
+            # While TLS is being turned on, sessions may have been opened without a name.
             if nonce != self.marked(nonce) and not self._tls.allow_plaintext:
                 self._refuse(command, f"the session was not opened by {self.name}")
             self.last_session = session

@@ -30,7 +30,6 @@ TURN_BYTES: Final = 64 << 10
 """Callbacks may write again. Once this much is queued, a turn runs before more callbacks do."""
 
 NOT_COMMITTED = "the leader could not commit and apply entries in time; is a majority reachable?"
-MIGRATING = "commands wait while the leader runs a migration; see `raft status`"
 NOT_APPENDED = "the leader could not append entries in time"
 CAME_EARLY = (
     "of the session has waited for a lower one. Send that first, or raise low_mark above it if it "
@@ -241,7 +240,7 @@ class Writes:
         self.replaced.clear()
         self.deadlines.clear()
 
-    def expire(self, now: float, is_migrating: bool = False) -> None:
+    def expire(self, now: float, pause_reason: str = "") -> None:
         """Time out overdue batches. An appended batch stays in `appended` until it is applied."""
         for batch in self.deadlines.due(now):
             sequence_range = batch.sequence_range
@@ -251,7 +250,7 @@ class Writes:
                     sequence_range is not None and sequence_range.is_copy
                 )
                 cause = NOT_COMMITTED if is_in_flight else NOT_APPENDED
-                cause = MIGRATING if is_migrating and not is_in_flight else cause
+                cause = cause if is_in_flight else pause_reason or cause
                 if sequence_range is not None and sequence_range.is_early:
                     cause = f"sequence number {sequence_range.first} {CAME_EARLY}"
                 self.answers.put(batch, Timeout(is_in_flight, cause).after(None, "write"))

@@ -16,6 +16,8 @@ best that there is. No vote depends on any of this, so a cluster without a good 
 elects a leader.
 """
 
+# The format of the health reports forces the names of some fields of a `Durable` class here.
+
 from __future__ import annotations
 
 from collections import Counter

@@ -29,7 +29,8 @@ from raft.cli.tables import print_table, printable
 from raft.cli.waiting import waiting
 from raft.cli.write_read import text_of
 from raft.errors import CommandError, CommandTooLarge, RaftError, Unauthorized, cause_of
-from raft.internal_interfaces import DATA, NO_CALL
+from raft.internal_interfaces import NO_CALL
+from raft.objects.reserved_names import DATA
 from raft.security.keys import Keyring
 
 if TYPE_CHECKING:

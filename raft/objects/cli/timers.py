@@ -14,7 +14,7 @@ from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import print_result, to_json
 from raft.cli.tables import print_table
 from raft.errors import CommandError, CommandFailed
-from raft.internal_interfaces import PASS
+from raft.objects.reserved_names import PASS
 
 PAGE: Final = 1000
 COMMAND_WIDTH: Final = 100

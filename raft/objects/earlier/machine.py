@@ -15,7 +15,7 @@ from attrs import frozen
 
 from raft.errors import CommandError, NodeFailed
 from raft.interfaces import Context, Value
-from raft.internal_interfaces import NO_CALL, MigrationFailed, NewerState
+from raft.internal_interfaces import NO_CALL, NewerState, SwitchFailed
 from raft.machines.slices import unpacked
 from raft.objects.base import BAD_ARGUMENT
 from raft.objects.earlier import format_1
@@ -193,7 +193,7 @@ class ObjectMachine:
         return found.format == 1 and any(isinstance(each, bool) for each in values)
 
     def switch_to(self, schema: bytes, context: Context) -> None:
-        """Switch, and run a due migration. If that raises `MigrationFailed`, nothing changes."""
+        """Switch, and run a due migration. If that raises `SwitchFailed`, nothing changes."""
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
         self._check_replays(after)
         due = [] if is_first else [each for each in after.migrations if each > before.version]
@@ -230,7 +230,7 @@ class ObjectMachine:
     def _migrate(self, due: list[int], during: Schema, context: Context) -> bytes:
         """Run the one migration in `due` atomically, under the schema `during`.
 
-        Returns bytes that represent its changes, for the digest. Raises `MigrationFailed` if it
+        Returns bytes that represent its changes, for the digest. Raises `SwitchFailed` if it
         raises.
         """
         (version,), before = due, self.active
@@ -250,7 +250,7 @@ class ObjectMachine:
             if is_local or not isinstance(error, Exception):
                 raise
             self.last_exception = context.index, error
-            raise MigrationFailed(function.__name__) from error
+            raise SwitchFailed(function.__name__) from error
         finally:
             self.context, self.is_migrating = None, False
             self._attributes.drop_cached()

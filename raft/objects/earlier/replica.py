@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from raft.codec import DECODE_ERRORS
 from raft.errors import RaftError, ResultDropped
 from raft.formats.records import decode_schema
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.objects.durable.machine import schema_of
 from raft.objects.durable.state.store import Head, Opened, Store
 from raft.objects.earlier.conversion import converting
@@ -104,7 +104,7 @@ class FormerReplica(Replica):
     def _learn(self, kind: int, index: int, payload: bytes) -> Result:
         try:
             return super()._learn(kind, index, payload)
-        except MigrationFailed:
+        except SwitchFailed:
             # Such a switch counts as skipped.
             self.skips.done.add(index)
             return self.skips.refused(self._outcomes, index)

@@ -11,8 +11,8 @@ from typing import Final
 
 from attrs import Factory, define
 
-from raft.internal_interfaces import CORRECTION, DATA
 from raft.node.context import NodeContext
+from raft.objects.reserved_names import CORRECTION, DATA
 
 REMEMBERED_SECONDS: Final = 600.0
 """How long a command counts as slow after a slow run, plus ten times the length of that run."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft.add_ons import monitoring_modules
+
 # Importing a module declares its kinds and its checks.
 from raft.ops.problems import application, certificates, integrity, upgrades  # noqa: F401
 from raft.ops.problems.availability import feasible
@@ -23,6 +25,7 @@ from raft.ops.status.fields import Facts
 from raft.ops.status.node import Status
 
 __all__ = [
+    "ADD_ONS",
     "BEHIND_SECONDS",
     "KINDS",
     "LOST_HOSTS",
@@ -36,6 +39,7 @@ __all__ = [
     "wiped",
 ]
 
+ADD_ONS: Final = list(monitoring_modules())
 KINDS: Final = {
     each.name: each for each in sorted(DECLARED, key=lambda it: (it.level != "critical", it.rank))
 }

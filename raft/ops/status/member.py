@@ -1,5 +1,8 @@
 """The status of one member."""
 
+# The format of the status forces the names of the add-ons' keys into this struct, because every
+# node and client must decode each key.
+
 from __future__ import annotations
 
 from typing import Annotated, Final, TypedDict

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from raft.testing.cluster.dates import check_indexes
+from raft.testing.cluster.dates import check_class
 from raft.testing.cluster.in_process import InProcessCluster
 from raft.testing.cluster.real_waits import pass_time_during_waits
 from raft.testing.on_disk import check_notes
@@ -67,7 +67,7 @@ class RaftClusterMixin:
 
     def _check_raft_indexes(self) -> None:
         for node in self.raft_cluster.nodes.values():
-            check_indexes(node)
+            check_class(node)
 
     def _close_and_check_notes(self) -> None:
         """Close first, since the further instances of the trial could disturb the nodes."""

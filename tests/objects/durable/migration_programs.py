@@ -10,7 +10,7 @@ import textwrap
 from functools import lru_cache
 from typing import NamedTuple
 
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from tests.objects.durable.releases import Release, with_keywords
 
 FIELDS = "    name: TEXT\n    amount: AMOUNT\n    note: str\n"
@@ -200,7 +200,7 @@ def migrated(world, migrations):
     try:
         # As in a follower, only the logged writes reach the state.
         release.migrate()
-    except MigrationFailed as error:
+    except SwitchFailed as error:
         assert release.state() == before
         return str(error)
     assert (b"erased" in release.state()) == ("retired" not in world.edits)

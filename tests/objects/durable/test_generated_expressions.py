@@ -13,7 +13,7 @@ import pytest
 from pydantic import PydanticUserError
 
 from raft.errors import BadConfiguration, CommandError
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.nodes import READING, Dumping, pack, unpack
 from raft.objects.durable.values.shapes import Misfit
@@ -45,7 +45,7 @@ def compare(program, counts):
         second, failure = first.then(source), None
         try:
             second.migrate()
-        except MigrationFailed as error:
+        except SwitchFailed as error:
             failure = "error", str(error)
         found = second.module.SEEN.pop() if second.module.SEEN else [failure] * len(group)
         for text, old, new in zip(group, expected, found, strict=True):

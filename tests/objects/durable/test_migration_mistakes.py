@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raft.errors import CommandError, Refused
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.objects.durable.migrations import migration_unit
 from raft.objects.durable.rows import unit
 from tests.node.deployment import Deployment
@@ -39,7 +39,7 @@ def first():
 
 
 def failure_of(release):
-    with pytest.raises(MigrationFailed) as caught:
+    with pytest.raises(SwitchFailed) as caught:
         release.migrate()
     return caught.value
 

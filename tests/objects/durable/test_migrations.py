@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from raft.errors import BadConfiguration, CommandFailed
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.objects.durable.schema import compatibility
 from tests.objects.durable.releases import Release, refusal, with_keywords
 
@@ -53,7 +53,7 @@ def failure(earlier, source):
     """Return why the migration fails. The earlier release must still find its data."""
     release = earlier.then(source)
     before = release.state()
-    with pytest.raises(MigrationFailed) as caught:
+    with pytest.raises(SwitchFailed) as caught:
         release.migrate()
     assert release.state() == before
     assert release.then(earlier.source).see("len(self.prices), self.total") == (2, "4")

@@ -4,11 +4,11 @@ import sys
 
 import pytest
 
-from raft.internal_interfaces import MigrationFailed
-from raft.objects.cli.migrated_rows import describe_samples
+from raft.internal_interfaces import SwitchFailed
 from raft.objects.durable.schema.evolution import recorded_in
 from raft.objects.durable.state.store import TYPES
 from raft.objects.durable.values import pack
+from raft.objects.replay import describe_samples
 from tests.objects.durable.releases import Release
 from tests.objects.durable.test_migrations import migrating
 
@@ -142,7 +142,7 @@ SOME = "for key, row in %s:\n            if key: self.orders[key] = row | {'note
     ],
 )
 def test_it_is_refused(first, edits, body, text):
-    with pytest.raises(MigrationFailed, match=text):
+    with pytest.raises(SwitchFailed, match=text):
         second(first, edits, body)
 
 
@@ -162,7 +162,7 @@ def test_a_renumbered_member_finds_the_key_of_its_name(first):
 
 @pytest.mark.parametrize("keys", ["{2: 4}", "numbers", "{Rank.LOW: 1, 2: 4}", "dict(numbers)"])
 def test_a_renumbered_member_is_not_looked_up_among_numbers(first, keys):
-    with pytest.raises(MigrationFailed, match="could find another member or none; use its `name`"):
+    with pytest.raises(SwitchFailed, match="could find another member or none; use its `name`"):
         looked_up(first, f"{keys}.get(row.rank)")
 
 
@@ -170,14 +170,14 @@ def test_type_is_refused_where_it_would_tell_former_records_apart():
     source = SHOP.replace("Table[str, Decimal]", "Table[str, Line | Name]")
     first = Release(source).do("self.credits['a'] = Line('a', 1)")
     body = "SEEN.append([%s for _, it in self.former('credits')])"
-    with pytest.raises(MigrationFailed, match=r"calls type\(\).*use isinstance"):
+    with pytest.raises(SwitchFailed, match=r"calls type\(\).*use isinstance"):
         second(first, (), body % "type(it) is Line")
     assert second(first, (), body % "isinstance(it, Line)").module.SEEN.pop() == [True]
 
 
 @pytest.mark.parametrize("value", ["row", "row.lines", "row.lines[0]", "row.name"])
 def test_type_is_refused_for_each_value_whose_class_it_would_not_give(first, value):
-    with pytest.raises(MigrationFailed, match=r"calls type\(\).*use isinstance"):
+    with pytest.raises(SwitchFailed, match=r"calls type\(\).*use isinstance"):
         second(first, (), ROWS % f"{{'note': type({value}).__name__}}")
 
 
@@ -209,7 +209,7 @@ def test_a_renumbered_value_of_a_model_keeps_its_member():
         body = ROWS % f"{{'rank': {rank}, 'note': str(row.rank == Rank.HIGH)}}"
         found = second(first, RENUMBERED, body).see("dict(self.orders[1])")
         assert found == {"rank": 3, "note": "True"}
-    with pytest.raises(MigrationFailed, match=r"write Rank\[value.name\]"):
+    with pytest.raises(SwitchFailed, match=r"write Rank\[value.name\]"):
         second(first, RENUMBERED, ROWS % "{'rank': Rank(row.rank)}")
 
 
@@ -234,7 +234,7 @@ def test_a_former_key_is_stored_by_the_names_of_its_fields():
     assert (key.line, key.place, row.seat, row.parts[1:]) == (3, 4, key, (3, 4))
     (key,) = second(first, swapped, KEYS.replace("by_rank", "orders")).see("[*self.orders]")
     assert (key.line, key.place) == (3, 4)
-    with pytest.raises(MigrationFailed, match="build it from the fields of the former key"):
+    with pytest.raises(SwitchFailed, match="build it from the fields of the former key"):
         second(first, ("place: int", "place: int; deck: int = 0"), body)
 
 
@@ -245,7 +245,7 @@ def test_the_arguments_of_a_timer_have_their_former_types():
     release = second(first, edits, f"convert_timers(self.ring, {changes})")
     ((_, (_, given)),) = release.machine.commands.api.timers.commands()
     assert (given["rank"], given["amount"]) == (3, 11)
-    with pytest.raises(MigrationFailed, match="an enum whose members have other values"):
+    with pytest.raises(SwitchFailed, match="an enum whose members have other values"):
         second(first, RENUMBERED, "pass")
 
 
@@ -261,7 +261,7 @@ def test_the_types_outlast_a_leader_of_the_new_release_and_follow_a_rollback(fir
 
 def test_a_type_that_a_skipped_release_may_have_changed_is_refused(first):
     source = migrating(SHOP.replace(*ENUM), "pass", ROWS % "{}")
-    with pytest.raises(MigrationFailed, match="first upgrade to a release that has only"):
+    with pytest.raises(SwitchFailed, match="first upgrade to a release that has only"):
         first.then(source).migrate()
 
 
@@ -320,7 +320,7 @@ def cards(kind):
     ],
 )
 def test_no_validator_changes_a_stored_value_again(kind, changes, form):
-    with pytest.raises(MigrationFailed, match="has changed the stored value of pin"):
+    with pytest.raises(SwitchFailed, match="has changed the stored value of pin"):
         second(cards(kind), (), form % changes)
     assert sys.getprofile() is None
 
@@ -359,7 +359,7 @@ TO_FIELD = "convert_rows(self.cards, lambda row: {'login': %s})"
     ],
 )
 def test_no_validator_changes_a_stored_value_that_moves(kind, body):
-    with pytest.raises(MigrationFailed, match="constructor of Login has changed a value"):
+    with pytest.raises(SwitchFailed, match="constructor of Login has changed a value"):
         moved(kind, "import json\n        " + body)
 
 
@@ -379,12 +379,12 @@ def test_a_stored_value_is_not_taken_for_a_constant_of_the_code(hint, stored, ch
     )
     first = Release(source.replace("class App", box + "class App"))
     body = f"for at, it in self.former('credits'): self.boxes[at] = Box(it); SEEN.append({stored})"
-    with pytest.raises(MigrationFailed, match="constructor of Box has changed a value"):
+    with pytest.raises(SwitchFailed, match="constructor of Box has changed a value"):
         second(first.do(f"self.credits['a'] = {stored}"), (), body)
 
 
 def test_a_stored_value_moves_with_its_former_row():
-    with pytest.raises(MigrationFailed, match=r'write {"login": row}'):
+    with pytest.raises(SwitchFailed, match=r'write {"login": row}'):
         moved("pydantic", TO_FIELD % "{'pin': row.pin}")
     assert moved("pydantic", TO_FIELD % "row").see("self.cards[1].login.pin") == "1#"
     assert moved("pydantic", TO_TABLE % "row").see("self.logins[1].pin") == "1#"

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raft.errors import BadConfiguration
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.objects.cli.timers import _shortened
 from raft.objects.durable.rows import added_rows
 from raft.objects.durable.timers import passes, timer_runs
@@ -241,7 +241,7 @@ def test_a_migration_may_change_the_rows_of_a_pass_but_not_its_keys():
     """.replace("Table[int, list[int]]", "Table[KEY, str]")
     first.then(source.replace("KEY", "int")).migrate()
     for each in source.replace("KEY", "str"), source.replace("KEY(", "-(").replace("KEY", "int"):
-        with pytest.raises(MigrationFailed, match="the pass 'billing' would miss its rows"):
+        with pytest.raises(SwitchFailed, match="the pass 'billing' would miss its rows"):
             first.then(each).migrate()
 
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import succeed
 
 from raft.errors import BadBackup, BadConfiguration, CommandError, CommandFailed, Refused, Timeout
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import SwitchFailed
 from raft.objects import BlockingProxy, Durable, Refusal, Table, command, query
 from raft.objects.durable.values.nodes import report_once
 from raft.objects.node.extension import DurableExtension
@@ -300,7 +300,7 @@ def test_a_former_member_is_only_that_of_its_name(base, operator, deleted):
     second = first.then(migrating(source, f"convert_rows(self.orders, lambda row: {changes})"))
     if operator == "is" and deleted and base != "StrEnum":
         # PAID has another number now, so no member of this code can stand for the former one.
-        with pytest.raises(MigrationFailed, match="compare members with =="):
+        with pytest.raises(SwitchFailed, match="compare members with =="):
             second.migrate()
         return
     second.migrate()
@@ -316,13 +316,13 @@ def test_a_former_member_is_only_that_of_its_name(base, operator, deleted):
     ],
 )
 def test_a_failure_in_a_table_of_a_new_type_names_its_cause(holds, bodies, text):
-    with pytest.raises(MigrationFailed, match=text):
+    with pytest.raises(SwitchFailed, match=text):
         holds.then(migrating(HOLDS.replace("int, str", "int, int"), *bodies)).migrate()
 
 
 def test_a_converted_timer_needs_a_new_name_if_that_has_its_key(holds):
     body = "convert_timers(self.expire, lambda given: {'number': given['number'] + 1})"
-    with pytest.raises(MigrationFailed, match="also give new_name"):
+    with pytest.raises(SwitchFailed, match="also give new_name"):
         holds.then(migrating(HOLDS, body)).migrate()
 
 
@@ -335,7 +335,7 @@ SHIFTS = [
 
 @pytest.mark.parametrize("body", SHIFTS)
 def test_a_moved_key_may_not_stay_in_a_timer(holds, body):
-    with pytest.raises(MigrationFailed, match=r"call convert_timers\(self\.expire, lambda"):
+    with pytest.raises(SwitchFailed, match=r"call convert_timers\(self\.expire, lambda"):
         holds.then(migrating(HOLDS, body)).migrate()
     holds.then(migrating(HOLDS, f"{body}; convert_timers(self.expire, lambda _: {{}})")).migrate()
     holds.then(migrating(HOLDS, f"{body}; self.cancel_timer('hold-1')")).migrate()

@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 from raft.client import SavedSession
 from raft.errors import NotApplied, RaftError, Refused, Timeout
 from raft.interfaces import Indexed
-from raft.testing.history import Open
+from raft.tools.checker.history import Open
 from tests.simulators.choices import Json
 from tests.simulators.whole.process import Process
 
