@@ -10,7 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.node.deployment import SELL, Till, backup_of
+from tests.node.deployment import SELL, backup_of
+from tests.objects.tills import Till
 
 pytestmark = pytest.mark.integration
 

@@ -19,7 +19,8 @@ from raft.replica import Replica
 from raft.replica.check.columns import columns_of, named, shrunk, vanished
 from raft.storage.files import RealFiles
 from raft.storage.memory import MemoryStorage
-from tests.node.deployment import SELL, Adder, Deployment, Till
+from tests.node.deployment import SELL, Adder, Deployment
+from tests.objects.tills import Till
 
 
 def test_the_hints_are_read():

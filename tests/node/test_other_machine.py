@@ -20,7 +20,8 @@ from raft.testing import InProcessCluster
 from raft.testing.cluster.world import NeverHappened
 from tests.contract.disk_mistakes import Tables
 from tests.contract.machine_mistakes import Store
-from tests.node.deployment import SELL, Adder, Deployment, Till, backup_of
+from tests.node.deployment import SELL, Adder, Deployment, backup_of
+from tests.objects.tills import Till
 
 MACHINES = {
     # The commands, a query, and how a refusal names the state machine.

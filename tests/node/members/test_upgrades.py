@@ -19,13 +19,12 @@ from tests.node.deployment import (
     Adder,
     Deployment,
     Described,
-    LargerTill,
     Redescribed,
     Second,
-    Till,
     backup_of,
     roll_out,
 )
+from tests.objects.tills import LargerTill, Till
 
 
 def state(cluster):

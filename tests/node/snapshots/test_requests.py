@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred
 
-from tests.node.deployment import SELL, Deployment, Till
+from tests.node.deployment import SELL, Deployment
+from tests.objects.tills import Till
 
 
 def test_a_requested_snapshot_covers_what_was_applied_since_another_began():

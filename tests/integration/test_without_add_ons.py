@@ -1,11 +1,14 @@
-"""A node needs nothing of `raft.objects`, and one with a class imports that early enough."""
+"""The Raft part needs no add-on, and a node with a class imports its add-on early enough."""
 
 from __future__ import annotations
 
 import json
 import os
 import pwd
+import re
 import shutil
+import subprocess
+import sys
 import tempfile
 import urllib.request
 from collections.abc import Iterator
@@ -18,9 +21,12 @@ import raft
 from raft.config.node_files import HTTP_ABOVE_PEERS
 from raft.testing.processes import NodeProcess, ProcessCluster
 from tests.integration.conftest import MakeCluster
+from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.integration, pytest.mark.no_fork]
 
+ADD_ONS = "objects", "coordination", "sqlite", "tools"
+TESTS = Path(__file__).parents[1]
 TALLY = """
 import importlib.util
 from zope.interface import implementer
@@ -76,11 +82,42 @@ def call(node: NodeProcess, path: str, body: object) -> object:
     return json.loads(fetch(node, f"{path}?timeout=20", body))["result"]
 
 
-@pytest_twisted.ensureDeferred
-async def test_nodes_serve_without_the_package_of_classes(
-    make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def delete(package: Path, add_ons: tuple[str, ...]) -> None:
+    for each in add_ons:
+        shutil.rmtree(package / each)
+
+
+@pytest.mark.deep
+def test_the_quick_tests_of_the_raft_part_pass_without_the_add_ons(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shutil.rmtree(copy_package(tmp_path / "code", monkeypatch) / "objects")
+    delete(copy_package(tmp_path, monkeypatch), ADD_ONS)
+    for name in ("tests", "docs", "examples", "benchmarks"):
+        shutil.copytree(TESTS.parent / name, tmp_path / name)
+    for each in (*TESTS.parent.glob("*.md"), TESTS.parent / "pyproject.toml"):
+        shutil.copy(each, tmp_path)
+    delete(tmp_path / "tests", ADD_ONS)
+    command = [sys.executable, "-m", "pytest", "-q", "-m", "quick", "-p", "tests.without_add_ons"]
+    run = subprocess.run([*command, "--tb=short"], cwd=tmp_path, capture_output=True, text=True)
+    assert run.returncode == 0, run.stdout[-20_000:] + run.stderr
+    # If the Raft part needed an add-on, most tests would be skipped.
+    assert int(re.findall(r"(\d+) passed", run.stdout)[-1]) > 4000
+
+
+@pytest.mark.parametrize(
+    "add_ons",
+    # `Durable` is built on coordination.
+    ci_and_deep([ADD_ONS, ("objects",), ("objects", "coordination"), ("sqlite",), ("tools",)], 1),
+    ids="+".join,
+)
+@pytest_twisted.ensureDeferred
+async def test_nodes_fail_over_without_the_add_ons(
+    make_cluster: MakeCluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    add_ons: tuple[str, ...],
+) -> None:
+    delete(copy_package(tmp_path / "code", monkeypatch), add_ons)
     (tmp_path / "code" / "tally.py").write_text(TALLY)
     cluster = make_cluster(machine="tally:Tally", settings={"http_api": True})
     first = await cluster.start()
@@ -92,11 +129,12 @@ async def test_nodes_serve_without_the_package_of_classes(
         leader = cluster.node(await cluster.wait_for_leader(other_than=first))
         assert await client.write(3) == 5
         await cluster.restart(first)
-        assert call(cluster.node(first), "/v1/read", 0) == [5, False]
+        assert call(cluster.node(first), "/v1/read", 0) == [5, "objects" not in add_ons]
         await client.remove(first)
         assert len((await client.leader_status())["members"]) == 2
     finally:
         await client.close()
+    assert "raft_term" in str(fetch(leader, "/metrics"))
     assert b"<html" in fetch(leader, "/")
     assert json.loads(fetch(leader, "/status"))["role"] == "leader"
     assert "/v1/write" in json.loads(fetch(leader, "/v1/openapi.json"))["paths"]
