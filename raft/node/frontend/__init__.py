@@ -1,6 +1,6 @@
-"""The entry points for requests from this process and from clients.
+"""The side of a node that faces its callers: the application in this process, and clients.
 
-Commands, queries and session requests become pending batches, or are forwarded to the leader. Their
-answers are returned as values, or packed for the wire. Nothing here writes to the log or applies
-commands.
+Code belongs here if it depends on who the caller is or how it is connected: encoding,
+authorization, forwarding, retries and observers. It hands batches of encoded requests to
+`raft.node.requests`.
 """

@@ -88,7 +88,7 @@ class ClientRequests:
 
     Attributes:
         take: accepts a batch of queries, or refuses it if this node may not answer it. It
-            is `Frontend.read_batch`.
+            is `Routing.read_batch`.
         only_queues: returns whether a command may be delayed until the next one. It comes
             from the state machine. It is None if no command may be.
         may_read_locally: it is `LocalState.may_answer`.

@@ -1,5 +1,6 @@
-"""Pending commands and queries, which wait for a turn, for the log or for the state machine.
+"""The requests that this node has accepted and not answered yet.
 
-This package takes batches of requests, answers each batch exactly once, and refuses requests under
-overload. It knows nothing of sockets or clients.
+Code belongs here if it tracks a request while that waits for the core, the log or the state
+machine, and is the same for every caller. Each batch is answered once, or is refused under
+overload.
 """
