@@ -1,4 +1,4 @@
-"""Batches of requests, each of which is sent as one box, and the delivery of their outcomes."""
+"""A client's batches of requests, each of which is one AMP box, and the delivery of results."""
 
 from __future__ import annotations
 
@@ -124,13 +124,14 @@ class BatchQueue(Protocol):
 
 
 class RequestBatch:
-    """The requests of one box. `number` increases in the order of issue, across all queues.
+    """The requests of one AMP box. `number` increases with each new batch, across all queues.
 
     Invariant: `requests` and `payloads` correspond item by item until the batch is `done`.
 
     Attributes:
         ahead_bytes: the size of the queue's unanswered requests when the batch was created.
-        request, link, passage: set while the batch is in flight.
+        request, link, passage: the Deferred of the response, the connection, and the congestion
+            window's record. They are set while the batch is in flight.
         error: why the batch was returned for a retry, if it was.
         sequence: in a session, the sequence number of the first command, or 0 before it has one.
         in_doubt: whether an earlier attempt may have been appended.

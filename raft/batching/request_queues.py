@@ -1,15 +1,14 @@
-"""Queues that batch requests by turn, send them as boxes, and answer, retry or expire them.
+"""The client's queues, which collect requests into batches, and send, retry or expire them.
 
-A *batch* is sent as one box. It holds the requests of one reactor turn that have the same timeout,
-up to a size limit. A *queue* holds batches of one kind. A batch is first *waiting*, then *sent*,
-and then either answered or, if the answer allows a retry, *returned*. Only a Deferred and the
-payload are kept per request. Deadlines, cancellers and answers belong to the batch.
+A *batch* is sent as one AMP box, so that many requests share the cost of a message. It holds the
+requests of one reactor turn that have the same timeout, up to a size limit. A batch is first
+*waiting*, then *sent*. It is then either answered, or *returned* to the queue for a retry.
 
-These queues never retry a request that may have had an effect. Reads have none, and writes without
-a session must keep their order. A returned batch of writes is therefore resent only after every
-later batch has been answered, and only if none of those may have reached the log. Otherwise it
-would be applied out of order, so it fails with its own error instead. Writes in a session have
-their own queue, in `raft.batching.session_writes`.
+These queues never retry a request that may have had an effect, so they always may retry a read.
+Writes must also keep their order. A returned batch of writes is therefore resent only after every
+later batch has been answered, and only if no later batch may have reached the log. Otherwise the
+returned batch fails. Writes in a session can always be retried, and have their own queue in
+`raft.batching.session_writes`.
 """
 
 from __future__ import annotations
@@ -91,10 +90,13 @@ class Hooks:
 
 
 class RequestQueue:
-    """A queue of one kind of requests. `limit_bytes` bounds the size of the unanswered ones.
+    """A queue of one kind of requests. `limit_bytes` bounds the size of the unanswered requests.
 
     An empty queue accepts a request of any size. Below the limit, a request is still refused if it
     could not be answered within its timeout; see `raft.transport.overload`.
+
+    Invariant: an unanswered batch is in one of `waiting`, `sent` and `returned`, and counts towards
+    `size_bytes`. `open` is the batch that new requests join, and is never a batch that was sent.
     """
 
     answer_share = ANSWER_SHARE

@@ -1,13 +1,12 @@
-"""Exactly-once writes: commands are numbered when first sent, and resent until answered.
+"""The client's queue for exactly-once writes, which resends commands until they are answered.
 
-Each batch has consecutive sequence numbers, and batches are numbered in the order of issue. The
-cluster can thus append them in that order even if boxes and connections are lost [RULES S9]. A box
-that is refused, or whose answer is lost, is resent unchanged to the current leader [S7]. Only one
-node is used at a time: all writes go to a new leader in order, and those in flight to the old one
-count as lost.
+A command gets a sequence number in the client's session when it is first sent. The cluster
+recognizes a resent command by that number, so a retry is safe even if the first attempt was applied
+[RULES S7]. The numbers follow the order of the calls, so the leader can keep that order even if
+messages are lost [S9]. The queue uses one node at a time: when the leader changes, it resends all
+unanswered batches to the new leader, in order.
 
-The rules for numbers, doubt and the end of a session are in
-`raft/transport/client/session_rules.py`.
+This module only schedules. The rules of a session are in `raft/transport/client/session_rules.py`.
 """
 
 from __future__ import annotations
@@ -18,12 +17,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from raft.batching.batches import (
-    BatchLink,
-    RequestBatch,
-    answer_all,
-    deliver_all,
-)
+from raft.batching.batches import BatchLink, RequestBatch, answer_all, deliver_all
 from raft.batching.request_queues import Hooks, WriteQueue
 from raft.errors import OutcomeUnknown, RaftError, SessionExpired, Timeout
 from raft.transport.client.boxes import Results

@@ -1,4 +1,8 @@
-"""Turns clients' boxes of encoded commands and queries into batches, and packs the results."""
+"""Validates the commands and queries that a client has sent, and queues them as batches.
+
+Commands stay encoded from the socket to the log. They are validated first, because an entry that
+cannot be decoded would reach every node. The results are packed into one response.
+"""
 
 from __future__ import annotations
 
@@ -87,11 +91,10 @@ class ClientRequests:
     """Validates clients' writes and reads, and queues or forwards them.
 
     Attributes:
-        take: accepts a batch of queries, or refuses it if this node may not answer it. It
-            is `Routing.read_batch`.
-        only_queues: returns whether a command may be delayed until the next one. It comes
-            from the state machine. It is None if no command may be.
-        may_read_locally: it is `LocalState.may_answer`.
+        take: queues a batch of queries, or refuses it; it is `Routing.read_batch`.
+        only_queues: returns whether a command only joins a queue of waiters, and so may wait for
+            the next command's fsync. It is None unless the state machine can tell.
+        may_read_locally: returns whether the node has a state from which to answer local reads.
     """
 
     context: NodeContext

@@ -1,8 +1,8 @@
 """Exactly-once writes of an application that embeds a node.
 
-They pass through a `SessionWriteQueue`, as those of a `RaftClient` do. Instead of a connection, the
-queue has a link that appends to this node's log, or forwards to the leader. The first write opens
-the node's session, and the next one after its expiry opens another.
+They pass through a `SessionWriteQueue`, like the writes of a `RaftClient`. Instead of a connection,
+the queue has a link that appends to this node's log, or forwards to the leader. The first write
+opens a session. If that session expires, the next write opens a new session.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Monitoring of a node: its slowness, its memory and disk, its links, and its outages.
+"""Monitors a node's speed, memory, disk and connections, and detects outages.
 
-This package observes the other components and produces warnings. `raft.node.self_check` reports
-what it finds, and `raft.node.succession` acts on it. It never changes the replicated data.
+Raft replaces a leader only if it stops sending heartbeats. A node can also be slow, full, or
+unreachable for clients, and this package detects that. `raft.node.self_check` sends the findings to
+the other members as *health reports*, and `raft.node.succession` acts on them.
 """

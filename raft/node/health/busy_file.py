@@ -1,7 +1,8 @@
-"""The file by which a liveness probe tells a long call from a node that hangs.
+"""Touches a file during a long call, so that a liveness probe does not kill a node that is busy.
 
-A node answers no probe during a call into its state machine. If the environment names a file, the
-watchdog's thread touches it instead, for as long as a restart would do more harm than waiting.
+The reactor cannot answer a probe while the state machine runs. If `RAFT_BUSY_FILE` names a file,
+the watchdog's thread touches that file each second, and the probe can check its age instead. The
+touching ends at a time limit, so that a node which really hangs is restarted.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ GRACE_SECONDS: Final = 600.0
 
 @define(eq=False)
 class BusyFile:
-    """Touches the file at `path`, if there is one, during the calls that the node allows."""
+    """Touches the file at `path` during a call that is within its time limit, if `path` is set."""
 
     context: NodeContext
     path: str = Factory(lambda: os.environ.get(VARIABLE, ""))

@@ -1,9 +1,10 @@
-"""Detects that clients cannot reach the leader, which only the redirecting nodes can notice.
+"""Detects that clients cannot reach the leader, although its peers can.
 
-A client that cannot connect to the leader keeps coming back to a follower. That follower then dials
-the leader's client address itself, and reports a failure. This alone proves little, because a
-firewall may block only the nodes from each other's client ports. So the follower also dials another
-member, and the leader trusts the report only if no new client connects to it.
+The leader cannot notice this, but a follower can: it redirects the same clients again and again.
+That follower then dials the leader's client address itself, and reports a failure. The failure
+alone proves little, because a firewall may block the client ports only between the nodes. So the
+follower also dials a third member, and the leader believes the report only if no new client has
+connected to it for some seconds.
 """
 
 from __future__ import annotations
@@ -41,11 +42,12 @@ class ClientPortCheck:
 
     Attributes:
         counters: the counters of this node's client port.
-        arrivals: returns how many clients have reached that port. Those that a connection limit
-            has refused count, because every other leader would be as full.
+        arrivals: returns how many clients have reached that port. Clients that the connection limit
+            has refused count too, because any other leader would reach that limit as well.
         failed_forwards: returns how often this node could not connect to forward a request.
         leader_address: returns the leader's client address, or "".
-        is_conclusive: whether the last failure was specific to the leader's address.
+        is_conclusive: whether this node reached a third member's port after the leader's had
+            failed, or has no third member to dial.
     """
 
     context: NodeContext

@@ -1,4 +1,4 @@
-"""Records the end of a repair, in which the other nodes refill a damaged log [RULES D1]."""
+"""Records that the leader has resent the entries which a damaged log had lost [RULES D1]."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""The periodic check that the data directory still exists [RULES D4].
+"""Checks each second that the data directory has not been deleted or moved [RULES D4].
 
-A node that has lost it keeps running, because its memory may hold the last copy of the state.
+Writes to open files still succeed after a deletion, but a restart would not find them. So such a
+node stores no more entries. It keeps running, because its memory may hold the last copy of the
+state.
 """
 
 from __future__ import annotations

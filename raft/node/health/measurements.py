@@ -1,4 +1,4 @@
-"""A node's performance measurements: histograms since its start, and the last few seconds."""
+"""Measures a node's latencies: as histograms for metrics, and by second for `SlowLeader`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ WINDOW: Final = 10
 
 @define(eq=False)
 class Measurements:
-    """Drains, once per second, the samples that the turns and the disk thread collect.
+    """Aggregates, once per second, the samples that the turns and the log's writer collect.
 
     Attributes:
         disk: for each recent second, the median fsync time, or the wait for an unfinished fsync.

@@ -1,8 +1,8 @@
-"""A digest of the state machine's source, by which the members compare their releases.
+"""Hashes the state machine's source, so that members can tell whether they run the same code.
 
-Unlike the digest of `raft.node.integrity.code_digest`, it must be equal on all hosts that have had
-the same deploy. So it covers only the source of the class and its bases, and no path, bytecode or
-other module.
+Unlike the hash of `raft.node.integrity.code_digest`, this hash must be equal on all hosts with the
+same deploy. So it covers only the source of the class and its bases, without paths, bytecode or
+other modules.
 """
 
 from __future__ import annotations

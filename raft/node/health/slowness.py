@@ -1,13 +1,12 @@
-"""Logs and counts delays that are long enough to endanger the leader's election timeout.
+"""Logs and counts delays that come close to the election timeout, to explain lost leaders.
 
-A late timer or a long turn reveals that the reactor has stalled, because of other code or together
-with the whole process. In addition, a check runs at the end of a turn, several times per election
-timeout. It measures how long the current save has taken, how long a leader has had no answer from
-each connected member, and the round-trip times. The check has no timer of its own, so its values
-are lower bounds with the resolution of the heartbeats.
+There are four kinds. A *stall* is a period in which the reactor did not run, which shows as a late
+timer or a long turn. The other three are a slow write to the disk, a connected member that does not
+answer the leader, and a slow round trip. They are sampled at the end of a turn, up to five times
+per election timeout, so the measured durations are lower bounds.
 
-A longer election timeout is advised only for a delay that can cost the cluster its leader, or keep
-it from electing one. That of a single follower cannot, while the others are a majority.
+The log advises a longer election timeout only if the delay can cost the cluster its leader, or
+prevent an election. The delay of one follower is harmless while the others form a majority.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ class Slowness:
     count: int = 0
     longest_seconds: float = 0.0
     _quiet_until: dict[bool, float] = Factory(dict)
-    """By `is_critical`, so that the line about a harmless delay hides no advice."""
+    """When to log again, by `is_critical`, so that a harmless delay hides no critical one."""
 
     def add(self, seconds: float) -> None:
         """Count a delay of `seconds`."""
@@ -93,7 +92,7 @@ class SlownessWatch:
     recent_lag: float = 0.0
     """Like `recent_stall`, but without slow calls that only this node makes, such as queries.
 
-    Another leader would have to make them too, so they do not justify a leadership transfer.
+    Those calls would move to the next leader, so they do not justify a leadership transfer.
     """
     _stalled_at: float = -math.inf
     _awaited: tuple[int, float] = (0, 0.0)
@@ -101,6 +100,7 @@ class SlownessWatch:
     _connected: dict[str, float] = Factory(dict)
     """For each member, the time since which it has been continuously connected."""
     _leader: Leader | None = None
+    """The leadership to which `_asked` and `_trip_seconds` belong. A new one clears them."""
     _asked: dict[str, tuple[float, int]] = Factory(dict)
     """For each member: (a time, the number of the last message that had been sent by then)."""
     _trip_seconds: dict[str, float] = Factory(dict)

@@ -1,8 +1,9 @@
-"""Finds the voters that are up, but not connected with this node in both directions.
+"""Detects a partial partition: a voter that is up, but is not connected with this node both ways.
 
-Writes work all the same while the leader reaches both. But if the leader stopped, the two could not
-elect each other. That is the state of a restarted node whose former address is still in another
-voter's DNS cache.
+Writes still work while the leader reaches both nodes. But if the leader stopped, the two could not
+elect each other. This happens after a restart, while the other voter's DNS cache still has the
+node's old address. So a restarted node is not ready until it is connected, which pauses a rolling
+deploy.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ AWAIT_SECONDS: Final = 60.0
 
 @define(eq=False)
 class VoterLinks:
-    """The connections of one node with the other voters."""
+    """Tracks which other voters this node has both an outgoing and an incoming connection with."""
 
     context: NodeContext
     reports: Reports
     _await_until: float | None = Factory(
         lambda self: self.context.clock() + AWAIT_SECONDS, takes_self=True
     )
-    """None once the wait is over. A later fault must not take serving nodes out of a balancer."""
+    """None once the wait is over. It never resumes, or a fault would make serving nodes unready."""
     _linked_tick: dict[str, int] = Factory(dict)
     """The last check at which each voter was connected in both directions."""
 

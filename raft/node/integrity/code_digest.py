@@ -1,7 +1,7 @@
-"""A digest of the program's files, by which a start knows that it runs the same code as before.
+"""Hashes the program's files, so that a start can tell whether the code has changed.
 
-It decides only how much of the log a start replays and checks. A needless difference costs time, so
-the digest covers all loaded modules, and makes no guess which of them the state machine uses.
+Unchanged code lets a start replay and verify less of the log. A false "changed" only costs time, so
+the hash covers all loaded modules, instead of guessing which of them the state machine uses.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A node remembers across restarts that its state is an unconfirmed copy of another node's.
+"""Remembers across restarts that the state is a copy, which came from another node's snapshot.
 
-Such a node is not an independent witness when digests or rows are compared. Together with the node
-from which it copied a wrong state, it could outvote the node that is right [RULES V3].
+A copy repeats the digest of its source, so it is not independent evidence. If it were counted, a
+wrong node and its copy could outvote the node that is right [RULES V3].
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raft.storage.directory.data_directory import DataDirectory
 
 @define(eq=False)
 class CopiedState:
-    """Keeps the marker file `copied` on disk while the state is an unconfirmed copy of a peer's."""
+    """Keeps the marker file `copied` on disk until a comparison has confirmed the copied state."""
 
     directory: DataDirectory
     in_thread: Callable[..., Deferred[object]]

@@ -1,7 +1,7 @@
-"""Searches the files of an on-disk state machine for damage, and repairs them at a start.
+"""Searches the files of an on-disk state machine for corruption, and repairs them at a start.
 
-The state follows from the node's snapshot and log, which have checksums of their own. So a node
-builds it again from those, and needs nothing from the other nodes [RULES V7].
+The state can be computed from the node's snapshot and log, which have checksums of their own. So a
+repair moves the damaged files away and rebuilds the state, without the other nodes [RULES V7].
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def record_damage(replica: Replica, error: BaseException) -> StateDamaged | None
 
 @define(eq=False)
 class DamageSearch:
-    """Checks the state after a start, after it was replaced, and once an hour, in a thread."""
+    """Scans the state's files in a thread: at a start, after a snapshot or restore, and hourly."""
 
     context: NodeContext
     machine: IRepairableStateMachine

@@ -1,4 +1,4 @@
-"""The label by which a data directory knows its state machine; see the hint `state-machine`."""
+"""The identity of the state machine that wrote a data directory, in its file `state-machine`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class MachineIdentity(msgspec.Struct, array_like=True, frozen=True):
 
     @classmethod
     def of(cls, replica: Replica) -> MachineIdentity:
-        """Return the label of a replica's state machine, which has no data yet."""
+        """Return the identity of a replica's state machine, which has no data yet."""
         kind, name = type(replica.machine), replica.resolved.name
         if replica.class_machine is not None:
             return cls(CLASS, has_data=False)
@@ -42,18 +42,18 @@ class MachineIdentity(msgspec.Struct, array_like=True, frozen=True):
 
     @classmethod
     def decode(cls, marker: str) -> MachineIdentity | None:
-        """Return the label in a hint, or None if it is missing or unreadable."""
+        """Return the identity in a marker file, or None if it is missing or unreadable."""
         try:
             return msgspec.json.decode(marker, type=MachineIdentity)
         except msgspec.DecodeError:
             return None
 
     def encode(self) -> str:
-        """Return the label as one line of ASCII."""
+        """Return the identity as one line of ASCII."""
         return json.dumps(msgspec.structs.astuple(self))
 
     def is_same(self, other: MachineIdentity) -> bool:
-        """Return whether two labels are known to name one state machine, in whatever release."""
+        """Return whether two identities are known to name one state machine, in any release."""
         if self.kind != other.kind:
             return False
         if self.name and other.name:

@@ -1,8 +1,9 @@
-"""Lets a node start again that was down while a restore ended a dispute [RULES V9].
+"""Handles a restart after an unresolved divergence [RULES V9].
 
-A command that is not deterministic gives other results at each replay, so such a node cannot get
-its state back, and would refuse to start. But if the cluster has restored a backup meanwhile, that
-state no longer matters. So the node starts held, and lets the committed log decide.
+A nondeterministic command makes the replay produce another digest, which normally aborts the start.
+But the cluster may have restored a backup meanwhile, which makes the old state irrelevant. So the
+node replicates without applying. It resumes if it receives that restore or a snapshot, and
+otherwise fails once it has caught up with the leader.
 """
 
 from __future__ import annotations
@@ -29,12 +30,13 @@ _log = Logger()
 
 @define(eq=False)
 class RestartRecovery:
-    """Records a dispute in the data directory, and holds a starting node until it has ended.
+    """Records an unresolved divergence on disk, and pauses a node that cannot replay its log.
 
     Attributes:
         leader_commit: returns the highest commit index that a leader has announced.
-        is_recorded: whether the directory has the hint `disputed`.
-        refusal: the error with which the node stops if no restore has happened, or None.
+        is_recorded: whether the directory has the marker file `disputed`.
+        refusal: the postponed error of the start. It is set exactly while this class pauses the
+            node.
     """
 
     context: NodeContext
@@ -49,7 +51,7 @@ class RestartRecovery:
     _scanned_index: int = 0
 
     def pause(self, refusal: BadConfiguration) -> None:
-        """Put off the `refusal` of a start, or raise it if the node knew of no dispute."""
+        """Postpone the `refusal` of a start, or raise it if no divergence was recorded."""
         if not self.is_recorded:
             raise refusal
         context = self.context
@@ -69,7 +71,7 @@ class RestartRecovery:
         self.divergence.is_suspended = is_paused
 
     def update(self) -> None:
-        """Keep the hint current, and release or stop a held node. It may block."""
+        """Keep the marker file current, and resume or stop a paused node. It may block."""
         if self.refusal is not None:
             self._decide(self.refusal)
         elif self.divergence.unresolved is not None and not self.is_recorded:
@@ -78,7 +80,7 @@ class RestartRecovery:
         elif (
             self.is_recorded and self.divergence.unresolved is None and self.divergence.agreed_index
         ):
-            # A start must not replay to a checkpoint from the time of the dispute.
+            # A start must not replay to a digest from the time of the divergence.
             self.saved_digests.write_now()
             self.is_recorded = False
             self.directory.write_hint(DISPUTED, "")
@@ -98,7 +100,7 @@ class RestartRecovery:
             context.turns.fail(refusal)
 
     def _has_restore(self) -> bool:
-        """Return whether one of the committed entries that have arrived ends the dispute."""
+        """Return whether one of the committed entries that have arrived ends the divergence."""
         end = self.context.server.apply_end
         while self._scanned_index + 1 < end:
             try:

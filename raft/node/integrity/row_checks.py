@@ -1,9 +1,9 @@
-"""Nodes of a SQLite database compare a checksum of all their rows.
+"""Compares a checksum of all rows between the nodes of a SQLite database.
 
 The digest covers only results, and a statement can store different bytes on one node and still
-return the same result. So the leader appends a marker to the log, once an hour and after a node has
-started. Each node opens a read view at that entry, computes a checksum in a thread, and includes it
-in its reports.
+return the same result. So the leader appends an entry that requests a checksum, once an hour and
+after a node has started. At that entry, each node opens a read transaction, computes the checksum
+in a thread, and sends it in its health reports.
 
 A node whose checksum differs from the majority's has diverged, provided that a node of that
 majority runs the same SQLite version [RULES V6]. Two versions can read the same file differently: a
@@ -59,7 +59,7 @@ class RowChecks:
     Attributes:
         own: this node's latest checksum.
         agreed_index: the last entry at which a majority had this node's checksum.
-        dispute: the current disagreement in which no side is known to be right, or None.
+        unresolved: the current divergence in which no side is known to be right, or None.
     """
 
     context: NodeContext
@@ -72,6 +72,7 @@ class RowChecks:
     agreed_index: int = 0
     unresolved: UnresolvedDivergence | None = None
     _view: IChecksumView | None = None
+    """The view whose checksum is being computed. The result of any other view is ignored."""
     _marked_at: float = float("-inf")
     _retry_seconds: float = RETRY_SECONDS
     _confirmed_index: int = 0
@@ -165,7 +166,7 @@ class RowChecks:
         sides: dict[int, list[str]] = defaultdict(list)
         for id, each in sorted(found.items()):
             sides[each.checksum].append(id)
-        # A node that got its rows from another node's snapshot is not an independent witness.
+        # A node that got its rows from another node's snapshot is not independent evidence.
         independent = {
             at: [id for id in ids if not found[id].is_copied] for at, ids in sides.items()
         }

@@ -1,4 +1,8 @@
-"""Digest checkpoints, by which a starting node verifies that its log replays to the same state."""
+"""Saves the digest of a recent entry, so that a restart can verify its replay of the log.
+
+If the replay reaches another digest, the code gives other results than before, and the node would
+serve a wrong state. The file of the saved digest is named `checkpoint`; it is not a snapshot.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ _log = Logger()
 
 PERIOD_SECONDS: Final = 1.0
 BURST: Final = 16
-"""After an idle period, this many checkpoints may be written without waiting for the period."""
+"""After an idle period, this many digests may be written without waiting for the period."""
 
 _GUIDE: Final = '"Replay a node\'s log" in the manual'
 _STEPS: Final = f'"When a node refuses new code", in {_GUIDE}'
@@ -58,7 +62,7 @@ def replay_to_saved_digest(
     discard: Callable[[], None] | None,
     differs: Callable[[], None],
 ) -> tuple[int, int] | None:
-    """Apply the log up to a usable checkpoint, before the node's first turn [RULES V5].
+    """Apply the log up to the saved digest, before the node's first turn [RULES V5].
 
     `discard` deletes the restart snapshot, if the state comes from that. `differs` is called first
     if the digest differs, and may raise a more specific error.
@@ -129,11 +133,11 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
 
 
 def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
-    """Return whether the log still has the committed entries that led to a checkpoint."""
+    """Return whether the log still has the committed entries that led to a saved digest."""
     index = stored.last_index
     if index <= replica.last_applied:
         return False
-    # A skip entry beyond the checkpoint may be uncommitted, and another leader may replace it.
+    # A skip entry beyond that digest may be uncommitted, and another leader may replace it.
     if any(replica.last_applied < named <= index < at for at, named in recovered.skips.items()):
         return False
     # If a command was skipped after this node had applied it, the state is meant to change.
@@ -144,13 +148,14 @@ def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bo
 
 @define(eq=False)
 class SavedDigestWriter:
-    """Keeps the checkpoint of a running node current, in a thread and without fsync.
+    """Keeps the saved digest of a running node current, in a thread and without fsync.
 
-    A state machine on disk does not replay its log. Its checkpoint serves one that replaces it.
+    A state machine on disk does not replay its log at a start. Its digest is saved anyway, to check
+    a different state machine that is later started in the same directory.
 
     Attributes:
         due: the earliest time for the next `write`, which is needed only if entries were applied.
-        written_index: the index of the last checkpoint.
+        written_index: the entry of the last digest whose write was begun.
     """
 
     context: NodeContext
@@ -162,12 +167,12 @@ class SavedDigestWriter:
     """Each write advances this time by one period, which limits the rate of writes."""
     _lock: Lock = Factory(Lock)
     stored_index: int = 0
-    """The index in the file, which a node that stops before its replay must not lower."""
+    """The entry of the digest in the file. Invariant: it never decreases; `_lock` guards it."""
 
     def write(self, now: float) -> None:
         """Start writing the current state's digest and log index to the checkpoint file.
 
-        If the replica has no checkpoint to offer, this only postpones `due`.
+        If the replica has no digest to offer, this only postpones `due`.
         """
         if (saved_digest := self._current()) is None:
             self.due = now + PERIOD_SECONDS
@@ -186,7 +191,7 @@ class SavedDigestWriter:
     def _current(self) -> Checkpoint | None:
         if self.context.is_directory_lost:
             return None
-        # With `hold` the log is not replayed, so the stored checkpoint is the later one.
+        # With `hold` the log is not replayed, so the saved digest is the later one.
         return None if self.context.settings.hold else self.context.replica.checkpoint()
 
     def _written(self, result: object) -> None:
@@ -203,7 +208,7 @@ class SavedDigestWriter:
             self.write(now)
 
     def write_now(self, is_synced: bool = False) -> None:
-        """Write the checkpoint as the node stops. It blocks."""
+        """Save the digest as the node stops. It blocks."""
         if (saved_digest := self._current()) is not None:
             try:
                 self._store(saved_digest, is_synced)

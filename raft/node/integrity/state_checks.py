@@ -1,11 +1,13 @@
-"""Nodes of a class with `compare_snapshots` compare a checksum of their snapshots [RULES V10].
+"""Compares snapshots between nodes, if the state machine sets `compare_snapshots` [RULES V10].
 
-The digest covers only results. So the leader appends a marker once a member has started and all
-that are up run the same release. At that entry each node reads a snapshot, and reports a checksum.
+The digest covers only results, so states can differ unnoticed. After a member has started, and once
+all running members have the same code, the leader appends a *marker*: an entry at which each node
+takes a snapshot and reports its checksum.
 
-The release digest misses a change in another module, so a deploy may still be in progress. A
-difference is therefore only a warning, and counts only if two comparisons in a row show it, with no
-start between them. No node stops: after a changed command, the majority is as likely to be wrong.
+"The same code" is judged by `release_digest`, which sees only the modules of the state machine's
+class, so a deploy may still be in progress. A difference is therefore reported only if two
+comparisons in a row show it, with no restart between them. No node stops, because after a change of
+the code, the majority is as likely to be wrong as the minority.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ class StateChecks:
     """Computes a node's checksum, and compares it with those of the other members.
 
     Attributes:
-        checksum: it is `Snapshots.checksum`.
+        checksum: takes a snapshot and returns its checksum; it is `Snapshots.checksum`.
         own: what this node reports.
         sides: the members, grouped by their checksum, once two comparisons in a row have differed.
     """
@@ -56,9 +58,9 @@ class StateChecks:
     _is_unchecked: bool = True
     """Whether this node's state has yet to be compared since its start."""
     _log_end: tuple[int, int] = field(init=False)
-    """The term and index of the last entry at the start. Nobody waits for a marker up to there."""
+    """The term and index of the last entry at the start. Markers up to there are ignored."""
     _differences: int = 0
-    """The number of comparisons in a row that have shown a difference."""
+    """How many comparisons in a row have differed. A member's start or a new state resets it."""
     _started: set[str] = Factory(set)
     _compared_index: int = 0
     _replaced_index: int = 0

@@ -1,4 +1,4 @@
-"""The record bytes of a node's log. The core keeps only the metadata of the entries."""
+"""Holds the bytes of the log's entries. The core keeps only their metadata, such as terms."""
 
 from __future__ import annotations
 

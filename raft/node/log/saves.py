@@ -1,7 +1,8 @@
-"""Writes to storage that are in flight, and the callbacks that wait until they are durable.
+"""Tracks the writes to storage until they are durable.
 
-Every write has a storage ticket, a number that orders it. A write that the core requested also has
-the core's ticket, and any other write may have a callback.
+A *ticket* is the serial number of a write. Writes complete in order, so one ticket confirms all
+earlier writes. The core numbers its saves, but the node also writes snapshot markers, so the
+storage has its own tickets, and this module translates them into the core's tickets.
 """
 
 from __future__ import annotations

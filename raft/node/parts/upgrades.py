@@ -36,7 +36,7 @@ class Upgrades:
             pending.screen = self.versions.screen
 
     def begin(self) -> None:
-        """Resume from the directory's hints, once this start has been recorded."""
+        """Resume from the directory's marker files, once this start has been recorded."""
         self.policy.new_cluster.begin(self._directory.read_hint(hints.NEW_CLUSTER))
         self.policy.inherited.begin(self._directory.read_hint(hints.UPGRADES))
 

@@ -1,4 +1,4 @@
-"""Batches of commands that are appended and answered together, and their sequence numbers."""
+"""A node's batches of commands, which are appended and answered together."""
 
 from __future__ import annotations
 
@@ -86,6 +86,7 @@ class Batch:
     """
 
     payloads: list[bytes]
+    """The encoded commands. The list is emptied once the batch is appended or answered."""
     deadline: float
     answer: Answered
     kind: int = COMMAND
@@ -97,7 +98,7 @@ class Batch:
     lingers: bool = False
     """Whether this batch of a session may wait briefly to share a turn with a later batch."""
     is_tick: bool = False
-    """Whether it only reports the time, and so need not wait behind the commands of a class."""
+    """Whether it only advances the time, and so need not wait in a `WriteStage`."""
     shares_entries: bool = False
     """Whether its commands may share entries. `start` is then an upper bound of their indexes."""
     caller: object = None
@@ -109,6 +110,7 @@ class Batch:
     term: int = 0
     outcomes: list[Outcome] = Factory(list)
     answered: bool = False
+    """Set by `close`, which also drops `answer`, so that no batch is answered twice."""
     appended_at: float = 0.0
 
     @property

@@ -1,17 +1,17 @@
 """Orders and deduplicates the commands of client sessions before the leader appends them.
 
-The replica provides exactly-once semantics when it applies a command. Before that, the leader does
-two things:
+The replica ensures that a command is applied only once. The leader does two more things:
 
-- *Ordering* [RULES S9]: a sequence number is appended only if all lower numbers are appended,
-  applied or below the low mark. A batch that arrives early waits briefly for the others, or is
-  refused. When a batch is refused, so are the batches of its session that are queued after it.
-- *Joining* [RULES S8]: a duplicate of commands in flight shares their answer, and is not appended.
-  This is only an optimization. A duplicate that the batches in flight do not cover completely is
-  appended again, and the replica answers it from its stored results.
+- *Ordering* [RULES S9]: a session's commands must enter the log in the order of their sequence
+  numbers. So a command is appended only if each lower number is appended, applied, or below the
+  *low mark*, the lowest number that the client still awaits. A batch that arrives early waits
+  briefly. When a batch is refused, so are the batches of its session that are queued after it.
+- *Joining* [S8]: a retry of commands that are still in flight shares their answer, and is not
+  appended. This only saves work: any other retry is appended, and the replica answers it from the
+  session's stored results.
 
-No state is kept for a session without commands in flight. A follower keeps none at all, because the
-entries that it appended as leader may be lost.
+No state is kept for a session without commands in flight. A leader that steps down forgets all
+sessions here, because the entries that it has appended may be lost.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ class PendingSession:
     """The in-flight batches of one client session, in the order of their sequence numbers.
 
     Attributes:
-        end: one more than the highest sequence number in flight. A refusal lowers it.
+        end: one more than the highest sequence number that is queued or appended without a gap. A
+            batch that begins at or below it is in order. A refusal lowers it.
         pending: the batches that are queued or appended, in order of arrival.
         early: the batches that are waiting for lower sequence numbers.
         has_gap: whether a refusal may have left queued batches without their predecessor.

@@ -1,8 +1,8 @@
-"""Writes in flight: from the caller to the log, and from the state machine back to the caller.
+"""Tracks writes from the caller to the log, and their results from the state machine back.
 
-The unit is a batch, which holds the commands of one box from a client, or those that callers in
-this process wrote in one turn. A batch is appended whole and in order, and is answered once, when
-its last command is applied. No state is kept per command.
+The unit is a batch: the commands of one client request, or those that several callers wrote in one
+turn. A batch is appended in order, and is answered when its last command is applied. Tracking
+batches instead of single commands keeps the cost of a command low.
 """
 
 from __future__ import annotations
@@ -14,13 +14,7 @@ from typing import Final
 
 from attrs import Factory, define
 
-from raft.errors import (
-    InvariantViolated,
-    OutcomeUnknown,
-    RaftError,
-    Superseded,
-    Timeout,
-)
+from raft.errors import InvariantViolated, OutcomeUnknown, RaftError, Superseded, Timeout
 from raft.node.requests.answers import Answers, Outcome
 from raft.node.requests.batches import Batch, Group, too_early
 from raft.node.requests.deadlines import Deadlines
@@ -39,14 +33,19 @@ CAME_EARLY = (
 
 @define
 class Writes:
-    """A node's pending write batches: queued, proposed in this turn, or appended."""
+    """A node's pending batches of writes.
+
+    A batch is `queued` until the next turn, `proposed` while the core steps, and then `appended`.
+    Invariant: a batch is in at most one of these three and `replaced`. If an appended batch times
+    out, its caller is answered, but the batch stays in `appended` until it is applied.
+    """
 
     answers: Answers
     queued: list[Batch] = Factory(list)
     queued_bytes: int = 0
     proposed: dict[int, Group] = Factory(dict)
     appended: deque[Batch] = Factory(deque)
-    """The appended batches in the order of their indexes, which never overlap."""
+    """Invariant: the batches are in the order of their log indexes, which never overlap."""
     replaced: list[Batch] = Factory(list)
     """Batches whose entries another leader has overwritten, but which could still be committed."""
     deadlines: Deadlines[Batch] = Factory(Deadlines)

@@ -1,5 +1,6 @@
-"""The choice of the next leader, and the rules by which a leader gives up its leadership.
+"""Decides when a leader transfers its leadership, and to which voter.
 
-`successors` ranks the voters. The other modules each have one reason for a transfer: slowness, a
-fault, a backlog, or another voter's priority. The core runs the elections.
+Raft elects any voter with an up-to-date log, even a voter that serves clients badly. This package
+corrects that afterwards. `successors` ranks the voters, and each other module has one reason for a
+transfer: slowness, a fault, unapplied entries, or another voter's priority.
 """

@@ -1,8 +1,8 @@
-"""A new leader that has yet to apply its log transfers the leadership to a voter that has.
+"""Transfers the leadership away from a new leader that still has many entries to apply.
 
 An election compares logs, and not how much of them is applied. But a leader answers nothing until
-it has applied the first entry of its term. The leadership moves only to a voter that has applied
-that entry, so it stays where it is while all voters are behind.
+it has applied the first entry of its term. So the leader transfers to a voter that has applied that
+entry already. While all voters are behind, it keeps the leadership.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SAFE_TO_RETRY = (Kind.REGISTER, Kind.KEEP_ALIVE, Kind.SESSION_COMMAND)
 
 @frozen
 class LaggingLeader:
-    """The fault, the targets and the transfer of an `UnfitLeader` for that rule."""
+    """Provides the three callbacks with which an `UnfitLeader` carries out this rule."""
 
     context: NodeContext
     pending: PendingRequests

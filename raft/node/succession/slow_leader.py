@@ -1,7 +1,8 @@
-"""Transfers leadership away from a leader that is slow, but too fast to lose an election.
+"""Transfers the leadership away from a leader that is slow, but not slow enough to be deposed.
 
-It does so only if the slowness persists and another voter is healthy. In case the load itself makes
-every leader slow, each node doubles its wait before it transfers again.
+Such a leader delays all requests. It transfers only if its disk or reactor has been slow for
+several seconds, and another voter is healthy. The load itself may make every leader slow, so each
+node doubles its wait before it transfers again.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class SlowLeader:
     last_reason: str = ""
     _leads: bool = False
     _slow_index: int = 0
-    """The last entry that this leader had applied when it was found to be slow."""
+    """The last applied entry when this leader became slow. It is 0 while the node is not slow."""
     _not_before: float = -math.inf
     _backoff_seconds: float = FIRST_SECONDS
 

@@ -1,19 +1,19 @@
-"""What makes a voter a good successor of the leader.
+"""Ranks the voters as targets of a leadership transfer, by their health reports.
 
-A good successor:
+A *good successor* meets all these conditions, of which the first is the most important:
 
-1. could serve clients at all, by `Outages.can_lead`,
-2. is not stopping, and is connected to every voter that the leader reaches,
-3. answers the leader, and has caught up with its log,
-4. has working indexes, and runs no migration,
-5. runs the majority's release of the application, or the leader's if no majority agrees, or one
-   that it has just been given, if only voters of priority 0 are left with the leader's,
-6. has a clock that agrees with those of most voters, and
-7. is ready, and not slow.
+1. It has no fault that would keep it from serving clients; see `Outages.can_lead`.
+2. It is not stopping, and is connected to every voter that the leader reaches.
+3. It answers the leader, and has caught up with the log.
+4. Its indexes work, and it runs no migration, if the state machine is a `Durable` class.
+5. It runs the same release of the application as most voters, or as the leader if no release has a
+   majority. `_is_ahead_of_small_hosts` makes one exception during a deploy.
+6. Its clock agrees with those of most voters.
+7. It is ready, and not slow.
 
-A leader that can serve gives way only to a good successor. One that stops or cannot serve takes the
-best that there is. No vote depends on any of this, so a cluster without a good successor still
-elects a leader.
+A leader that can serve transfers only to a good successor. A leader that is stopping or cannot
+serve takes the best voter that there is. No vote depends on this ranking, so a cluster without a
+good successor still elects a leader.
 """
 
 # The format of the health reports forces the names of some fields of a `Durable` class here.
@@ -40,7 +40,7 @@ _UNREACHABLE: Final = "it is unreachable"
 
 
 class Obstacles(NamedTuple):
-    """Why a voter is no good successor, the gravest reason first. Each is a clause, or ""."""
+    """Why a voter is not a good successor, the gravest reason first. Each is a clause, or ""."""
 
     fault: str = ""
     unable: str = ""
@@ -60,7 +60,7 @@ class Obstacles(NamedTuple):
 
 @define(eq=False)
 class Successors:
-    """Assesses the voters as leaders. A follower lacks only the leader's view of their logs."""
+    """Assesses the voters as leaders. Only on the leader does it know how far their logs lag."""
 
     context: NodeContext
     reports: Reports
@@ -126,10 +126,11 @@ class Successors:
         return "it runs another release of the application than the leader"
 
     def _is_ahead_of_small_hosts(self, id: str) -> bool:
-        """Return whether a deploy has reached `id`, and only priority 0 keeps the leader's release.
+        """Return whether `id` has the new release, and only voters of priority 0 have the old one.
 
-        A host that a deploy has missed never ran that release. If its holders are a majority, a
-        leader with another release would have to give way again.
+        The leader, which has the old release, should then transfer to `id`. That `id` ran the
+        leader's release earlier shows that a deploy has reached it, and has not missed it. The old
+        release must not have a majority, or `id` would have to give the leadership back.
         """
         voters, reports = self.context.server.configuration.voters, self.reports
         if id not in reports.shared_release or not reports.priority(id):

@@ -1,4 +1,8 @@
-"""A leader that cannot serve its clients transfers the leadership to a voter that can."""
+"""Transfers the leadership away from a leader with a lasting fault, such as a full disk.
+
+Such a leader still sends heartbeats, so no election would replace it. All nodes may have the same
+fault, so the wait before a transfer doubles each time, which keeps the leadership from circling.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ TRANSFER_SECONDS: Final = 3.0
 
 @define(eq=False)
 class UnfitLeader:
-    """Transfers leadership away from this node if it has a lasting fault.
+    """Transfers the leadership once `fault` has lasted. A node has one instance for each rule.
 
     Attributes:
         fault: returns why this node cannot serve as the leader, or "".
@@ -43,8 +47,10 @@ class UnfitLeader:
     is_urgent: bool = True
     _wait_seconds: float = Factory(lambda self: self.first_seconds, takes_self=True)
     _since: float | None = None
+    """When the present wait began. It is None unless this node leads and has the fault."""
     _ended_at: float = 0.0
     _failed: set[str] = Factory(set)
+    """The voters that have failed to take over, since the last success or full round."""
 
     @property
     def wait_seconds(self) -> float:

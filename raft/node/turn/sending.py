@@ -1,4 +1,8 @@
-"""Outgoing Raft messages: delays them for fsync where needed, and attaches their records."""
+"""Sends the core's messages to the peers, with the log records that belong to them.
+
+A vote or an acknowledgement promises that something is on disk, so it must wait for the fsync. The
+core marks such a message with the *ticket*, or serial number, of the save that it waits for.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ MOST_WAITING = 4096
 
 @define(eq=False)
 class Sending:
-    """Sends the core's messages, and holds back those that must wait for an fsync."""
+    """Sends each message as soon as the save that it depends on is durable."""
 
     context: NodeContext
     log: NodeLog
@@ -30,7 +34,7 @@ class Sending:
     """Messages that must not be sent before a save is durable."""
 
     def carry_out(self, sends: Iterable[out.Send]) -> None:
-        """Send the held messages whose save is now durable, then send or hold each of `sends`.
+        """Send the waiting messages whose save is now durable, then send or queue each of `sends`.
 
         An AppendEntries with entries is dropped if this node no longer leads in its term, or no
         longer has the entries.

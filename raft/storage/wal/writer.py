@@ -1,4 +1,7 @@
-"""The log writer: it turns saves into durable frames, and creates and deletes segments.
+"""Writes the write-ahead log, and creates and deletes its files, which are called *segments*.
+
+Saves are written as *frames*: checksummed blocks, each of which may hold several saves, so that
+those share one fsync (group commit).
 
 A `LogWriter` is synchronous and belongs to one thread at a time: first the thread that recovers the
 log, then the writer thread. Readers in other threads synchronize with it through `lock`, which

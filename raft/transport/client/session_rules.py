@@ -1,18 +1,19 @@
-"""The rules of a client's session, for all clients; without I/O, clocks or Twisted.
+"""The rules of a client's session, which all clients share. It uses no I/O, clock or Twisted.
 
-`ClientSession` numbers commands, and `verdict` says what an error means for one of them. When a
-batch is sent, and how many are in flight, is left to the queues: `raft/batching/session_writes.py`
-and `raft/blocking/session_writes.py`.
+`ClientSession` assigns sequence numbers, and `verdict` says what an error means for a command. The
+queues in `raft/batching/` and `raft/blocking/` decide when a batch is sent.
 
-- A command is numbered when it is first sent, and is resent with that number [RULES S7].
-- It is *in doubt* from the first attempt that may have reached the log. From then on it never gets
-  another number, under which it could be applied twice.
-- A command that its caller has given up counts as answered. If an earlier number is still
-  unanswered, this leaves a *hole*, beyond which the cluster accepts nothing [S9]. So nothing after
-  the hole is sent until the low mark has passed it.
+- A command gets its number when it is first sent, and is resent with that number [RULES S7].
+- A command is *in doubt* once an attempt may have reached the log. From then on it never gets
+  another number, because it could then be applied twice.
+- Each batch tells the cluster the *low mark*: the lowest number whose answer the client still
+  awaits. The cluster appends a number only if all numbers from the low mark up to it have arrived
+  [S9].
+- A command whose caller has given up is not resent. If an earlier command is still unanswered, that
+  leaves a *hole* in the numbers. No later command is sent until the low mark has passed the hole.
 
-The blocking client can be interrupted at any line of this module. An interrupt may skip sequence
-numbers, but must never let one be used twice.
+The blocking client can get a `KeyboardInterrupt` at any line of this module. An interrupt may skip
+sequence numbers, but must never let a number be used twice.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Incoming peer connections: the handshake, and then the messages."""
+"""Receives a peer's Raft messages. Each node sends only on connections that it has dialled."""
 
 from __future__ import annotations
 
@@ -115,7 +115,8 @@ class Incoming(BoxConnection):
     Attributes:
         speaker: the peer's id after the handshake, and empty before.
         handshake: the peer's handshake, once it has been accepted.
-        has_answered: set by each answer to a request; its reader resets it.
+        has_answered: set when the peer answers a Raft request. The peer network resets it at each
+            check for dead connections.
         keepalive_received: called with the peer's id at each of its keepalives.
     """
 
