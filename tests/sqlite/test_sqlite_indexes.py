@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from raft.errors import StateMachineFailed
-from raft.machines.sqlite import SQLiteDatabase, computed_indexes
+from raft.machines.sqlite import SQLiteDatabase
+from raft.sqlite import computed_indexes
 from tests.sqlite.sqlite_node import Node
 from tests.sqlite.sqlite_versions import run
 

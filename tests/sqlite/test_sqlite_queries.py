@@ -12,7 +12,8 @@ from zope.interface.verify import verifyObject
 
 from raft.errors import CommandError
 from raft.interfaces import ILongQueryStateMachine, IReadView, LongQuery, Value
-from raft.machines.sqlite import SQLiteDatabase, machine, queries
+from raft.machines.sqlite import SQLiteDatabase
+from raft.sqlite import machine, queries
 from tests.sqlite.sqlite_node import TABLE, Node, reason
 
 COUNT = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)"

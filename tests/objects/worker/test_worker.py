@@ -9,8 +9,9 @@ from raft.aio import AsyncItem
 from raft.blocking import BlockingItem
 from raft.coordination import Item
 from raft.errors import BadConfiguration
+from raft.objects.worker import service
 from raft.testing import InProcessCluster
-from raft.worker import Worker, service
+from raft.worker import Worker
 from tests.contract.callers import until
 from tests.objects.worker.app import App, Async, Blocking, Charge, Fee, Patch, Refund, Twisted
 
