@@ -104,7 +104,7 @@ def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
     [
         "--nodes=3 --tls --only=App clients embedded background bulk",
         "--only=sqlite clients bulk sqlite",
-        "tables held kv coordination tools starts",
+        "tables held kv coordination tools starts restarts",
     ],
 )
 def test_the_timings_have_lines_for_each_section(words: str, tmp_path: Path) -> None:

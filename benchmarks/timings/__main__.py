@@ -18,7 +18,7 @@ SECTIONS = {
     for each in (
         *(calls.clients, calls.embedded),
         *(classes.tables, classes.held, classes.background),
-        *(commands.bulk, commands.tools, commands.starts),
+        *(commands.bulk, commands.tools, commands.starts, commands.restarts),
         *(machines.kv, machines.sqlite, machines.coordination),
     )
 }

@@ -1,6 +1,8 @@
 """The state machines that are timed. Each method with the one argument `n` is an operation."""
 
+import time
 from dataclasses import dataclass, field
+from threading import Thread
 
 import msgspec
 from zope.interface import implementer
@@ -39,6 +41,15 @@ class Hand:
 
     def restore(self, chunks):
         self.state = msgspec.msgpack.decode(b"".join(chunks))
+
+
+class HandBesideThreads(Hand):
+    """Its process has threads of the application, as a web server has."""
+
+    def __init__(self):
+        super().__init__()
+        for _ in range(4):
+            Thread(target=time.sleep, args=(3600,), daemon=True).start()
 
 
 @dataclass

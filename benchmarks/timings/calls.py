@@ -36,14 +36,17 @@ from raft.machines.kv import KeyValueStore
 
 Call = Callable[[Any], Awaitable[Any]]
 
+_NUMBERS = "WITH c(k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM c WHERE k < ?) SELECT k FROM c"
+_JOIN = "INSERT INTO joined SELECT a.k, b.k FROM n AS a JOIN n AS b USING (k) WHERE a.k <= ?"
 
-def _write_of(machine: str, key: str, value: list[Any]) -> list[Any]:
+
+def write_of(machine: str, key: str, value: list[Any]) -> list[Any]:
     if machine == "sqlite":
         return ["execute", "REPLACE INTO d VALUES (?, ?)", [key, "x" * 35 * len(value)]]
     return ["put", {"key": key, "value": value}] if machine == "App" else ["set", key, value]
 
 
-def _read_of(machine: str) -> list[Any]:
+def read_of(machine: str) -> list[Any]:
     if machine == "sqlite":
         return ["query", "SELECT v FROM d WHERE k = ?", ["k"]]
     return ["get", {"key": "k"} if machine == "App" else "k"]
@@ -70,15 +73,22 @@ def _through(
 
     def requests(kind: str, count: int) -> list[object]:
         if kind == "read":
-            return [_read_of(machine)] * count
-        return [_write_of(machine, f"c{each}", records(1)) for each in range(count)]
+            return [read_of(machine)] * count
+        return [write_of(machine, f"c{each}", records(1)) for each in range(count)]
 
-    small = _write_of(machine, "k", records(1))
+    if machine == "sqlite":
+        row(
+            f"sqlite {label} INSERT ... SELECT of a join, rows",
+            cluster,
+            (1500, 15_000),
+            lambda size: run(partial(_one_by_one, write, ["execute", _JOIN, [size]], 1)),
+        )
+    small = write_of(machine, "k", records(1))
     for kind, call in ("write", write), ("read", read):
         found: list[Milliseconds] = []
         for size, count in zip(sizes := [1, *scaled(400, 4000)], (60, 8, 8), strict=True):
-            run(partial(_one_by_one, write, command := _write_of(machine, "k", records(size)), 2))
-            request = command if kind == "write" else _read_of(machine)
+            run(partial(_one_by_one, write, command := write_of(machine, "k", records(size)), 2))
+            request = command if kind == "write" else read_of(machine)
             with timed(cluster, found, count):
                 run(partial(_one_by_one, call, request, count))
         show(f"{machine} {label} {kind}, records in the value", sizes, found)
@@ -155,13 +165,15 @@ def _clients_of(cluster: Cluster, machine: str) -> None:
     client = cluster.client
     if machine == "sqlite":
         client.write(["execute", "CREATE TABLE d (k TEXT PRIMARY KEY, v TEXT)"])
+        tables = [["CREATE TABLE joined (a, b)"], ["CREATE TABLE n (k INTEGER PRIMARY KEY)"]]
+        client.write(["many", [*tables, [f"INSERT INTO n {_NUMBERS}", scaled(15_000)]]])
     _blocking("blocking", cluster, machine, client.write, client.read)
     row(
         f"{machine} blocking write_many",
         cluster,
         (500, 5000),
         lambda commands: list(client.write_many(commands)),
-        lambda size: [_write_of(machine, f"m{each}", records(1)) for each in range(size)],
+        lambda size: [write_of(machine, f"m{each}", records(1)) for each in range(size)],
     )
     _http(cluster, machine)
     if machine == "App":
@@ -180,7 +192,7 @@ def _clients_of(cluster: Cluster, machine: str) -> None:
 
     def write_with_new_client() -> None:
         with BlockingClient(cluster.addresses, **cluster.options) as new:
-            new.write(_write_of(machine, "k", records(1)))
+            new.write(write_of(machine, "k", records(1)))
 
     once(f"{machine} a new blocking client and one write", cluster, write_with_new_client, 20)
     once(f"{machine} client.status()", cluster, client.status, 10)

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from benchmarks.timings import apps
+from benchmarks.timings.calls import read_of, write_of
 from benchmarks.timings.measuring import (
     APPS,
     Cluster,
@@ -70,6 +71,9 @@ def _of_database(cluster: Cluster, size: int) -> Steps:
         )
         yield "raft sql -, a fifth as many INSERTs", partial(cluster.raft, "sql", "-", given=script)
         yield "baseline: those INSERTs", partial(plain.executescript, f"BEGIN;{script}COMMIT;")
+        join = "CREATE TABLE u AS SELECT a.name, b.cents FROM t AS a JOIN t AS b USING (id)"
+        yield "raft sql, CREATE TABLE ... AS a join", partial(cluster.raft, "sql", join)
+        yield "baseline: that join", partial(plain.execute, join)
 
 
 def _of_lines(cluster: Cluster, size: int, is_class: bool) -> Steps:
@@ -109,16 +113,22 @@ def _of_machine(cluster: Cluster, machine: str, size: int) -> Steps:
     yield "the start of the killed nodes", cluster.start
 
 
-def bulk() -> None:
-    for machine in chosen("kv", "coordination", "App", "sqlite"):
+def _show_steps(
+    machines: list[str], sizes: list[int], steps_of: Callable[[Cluster, str, int], Steps]
+) -> None:
+    for machine in machines:
         found: dict[str, list[Milliseconds]] = {}
-        for size in (sizes := scaled(5000, 50_000)):
+        for size in sizes:
             with Cluster(machine) as cluster:
-                for name, work in _of_machine(cluster, machine, size):
+                for name, work in steps_of(cluster, machine, size):
                     with timed(cluster, found.setdefault(name, [])):
                         work()
         for name, each in found.items():
             show(f"{machine} {name}", sizes, each)
+
+
+def bulk() -> None:
+    _show_steps(chosen("kv", "coordination", "App", "sqlite"), scaled(5000, 50_000), _of_machine)
 
 
 def _drawn(source: Any) -> list[object]:
@@ -196,3 +206,27 @@ def starts() -> None:
         lines = "--help", "kv --help", "kv set a 1", "kv get a", "status", "members", "snapshot"
         for name, work in _commands(cluster, *lines):
             once(name, cluster, work, 2)
+
+
+def _of_restarts(cluster: Cluster, machine: str, size: int) -> Steps:
+    def write(keys: range) -> None:
+        list(cluster.client.write_many(write_of(machine, f"k{each}", records(1)) for each in keys))
+
+    def start() -> None:
+        cluster.start()
+        cluster.client.read(read_of(machine))
+
+    write(range(size))
+    yield "a snapshot, with its check", lambda: cluster.client.take_snapshot(cluster.leader.id)
+    write(range(size, 2 * size))
+    cluster.processes.destroy()
+    yield "a start with the same code", start
+    cluster.processes.destroy()
+    # Python imports a module of this name, and any further module counts as changed code.
+    (cluster.root / "sitecustomize.py").write_text("RELEASE = 2")
+    yield "a start with changed code", start
+
+
+def restarts() -> None:
+    machines = chosen("Hand", "HandBesideThreads", "kv", "App")
+    _show_steps(machines, scaled(4000, 40_000), _of_restarts)

@@ -5,17 +5,21 @@ import random
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from functools import partial
+from functools import cache, partial
 from itertools import count
 from typing import Any
 
-from benchmarks.timings.measuring import Cluster, once, records, row
+from benchmarks.timings.measuring import Cluster, in_reactor, once, records, row
+from raft import RaftClient
 from raft.aio import AsyncClient, AsyncCoordination
 from raft.blocking import BlockingCoordination
+from raft.coordination import Coordination
 
 Statements = Callable[[int], list[list[Any]]]
 
 _INSERT = "INSERT INTO t (name, cents) VALUES "
+_COPY = "INSERT INTO t (name, cents) SELECT name, cents FROM t"
+_JOIN = "INSERT INTO t (name, cents) SELECT a.name, b.cents FROM t AS a JOIN t AS b USING (id)"
 _numbers = count()
 
 
@@ -76,11 +80,23 @@ WRITES: list[tuple[str, tuple[int, ...], Statements]] = [
         _of_rows("UPDATE t SET made = datetime('now') WHERE"),
     ),
     (
+        "datetime(column, modifier), rows",
+        (2000, 20_000),
+        _of_rows("UPDATE t SET made = datetime(made, '-' || id || ' hours') WHERE"),
+    ),
+    (
         "date(made), rows",
         (2000, 20_000),
         _of_rows("DELETE FROM t WHERE date(made) < '2000-01-01' AND"),
     ),
     ("arithmetic, rows", (2000, 20_000), _of_rows("UPDATE t SET cents = cents + 1 WHERE")),
+    ("INSERT ... SELECT of a table, rows", (1500, 15_000), _of_rows(f"{_COPY} WHERE")),
+    ("INSERT ... SELECT of a join, rows", (1500, 15_000), _of_rows(f"{_JOIN} WHERE")),
+    (
+        "INSERT ... SELECTs of one row",
+        (150, 1500),
+        lambda n: [[f"{_JOIN} WHERE id = ?", [i]] for i in range(n)],
+    ),
     ("CREATE TABLEs", (30, 300), _tables),
 ]
 READS = {
@@ -164,6 +180,33 @@ async def schedules(recipes: AsyncCoordination, size: int) -> None:
     await asyncio.gather(*(monthly(f"t{each}", operation=["add", "n", 1]) for each in range(size)))
 
 
+def _scans(cluster: Cluster) -> None:
+    """Time a scan of one moment. Its baseline has a limit, so it reads only the pages."""
+
+    def add_keys(size: int) -> str:
+        list(cluster.client.write_many(["set", f"{size}/{each}", each] for each in range(size)))
+        return f"{size}/"
+
+    async def scan_on_loop(prefix: str) -> None:
+        async with (
+            AsyncClient(cluster.addresses, **cluster.options) as client,
+            AsyncCoordination(client) as recipes,
+        ):
+            await recipes.scan(prefix)
+
+    twisted = in_reactor(partial(RaftClient, cluster.addresses, **cluster.options))
+    deferred, filled = in_reactor(partial(Coordination, twisted)), cache(add_keys)
+    with BlockingCoordination(cluster.addresses, **cluster.options) as blocking:
+        for label, scan in {
+            "baseline: scan with a limit": partial(blocking.scan, limit=10**6),
+            "blocking: scan": blocking.scan,
+            "asyncio: scan": lambda prefix: asyncio.run(scan_on_loop(prefix)),
+            "Deferred: scan": lambda prefix: in_reactor(partial(deferred.scan, prefix)),
+        }.items():
+            row(f"{label}, keys", cluster, (3000, 30_000), scan, filled, 2)
+    in_reactor(twisted.close)
+
+
 def coordination() -> None:
     async def run(work: Callable[[AsyncCoordination, int], Awaitable[None]], size: int) -> None:
         async with (
@@ -187,3 +230,4 @@ def coordination() -> None:
             once("blocking: get", cluster, partial(recipes.get, "b"), 50)
         once("raft lock", cluster, partial(cluster.raft, "lock", "x", "--", "true"))
         once("raft coordination timers", cluster, partial(cluster.raft, "coordination", "timers"))
+        _scans(cluster)

@@ -38,7 +38,7 @@ class Cluster(ExitStack):
         self.root = Path(self.enter_context(tempfile.TemporaryDirectory()))
         # The installed package comes first, so that another release can be measured.
         installed = Path(sys.modules["raft"].__file__).parents[1]
-        os.environ["PYTHONPATH"] = os.pathsep.join(map(str, (installed, ROOT)))
+        os.environ["PYTHONPATH"] = os.pathsep.join(map(str, (installed, ROOT, self.root)))
         self.processes = ProcessCluster(
             self.root,
             OPTIONS.nodes,
@@ -61,8 +61,7 @@ class Cluster(ExitStack):
 
     def cpu_seconds(self) -> float:
         running = (each.process for each in self.processes.nodes.values() if each.running)
-        # This is the id that clock_getcpuclockid returns.
-        return sum(time.clock_gettime(~each.pid << 3 | 2) for each in running)
+        return sum(_seconds_of(each.pid) for each in running)
 
     def start_raft(self, *words: object, **options: Any) -> subprocess.Popen[str]:
         """Start a command."""
@@ -81,6 +80,13 @@ class Cluster(ExitStack):
         process = self.start_raft(*words, **pipes)
         output, _ = process.communicate(given)
         assert process.returncode == 0, output[-500:]
+
+
+def _seconds_of(pid: int) -> float:
+    """Return the CPU time of a process, with that of its ended children, which check snapshots."""
+    ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    # This is the id that clock_getcpuclockid returns.
+    return time.clock_gettime(~pid << 3 | 2) + sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
 
 
 def chosen(*machines: str) -> list[str]:
