@@ -99,7 +99,7 @@ from raft.sqlite.functions import ContextValues, Functions, LogAnswers
 from raft.sqlite.migrations import Migration, migration_of
 from raft.sqlite.parameters import Parameters, Statement
 from raft.sqlite.portability import doubtful_definitions
-from raft.sqlite.products import refuse_product, source_of
+from raft.sqlite.products import Selected, refuse_product, source_of
 from raft.sqlite.queries import Queries, answer_to, statement_of
 from raft.sqlite.recent_functions import missing_function
 from raft.sqlite.rules import may_command, query_refusal, refuse_words
@@ -586,7 +586,10 @@ class SQLiteDatabase:
             steps = migration.steps(self._own, is_exact) if migration else command.statements
             for sql, given in steps:
                 if self._rules_version >= 6 and (source := source_of(sql)):
-                    refuse_product(source, partial(self._select, given), self._own)
+                    if not is_exact:
+                        # The query that measures the rows may be cached too.
+                        spare, self._steps = spare + STEPS_BETWEEN, self._steps + STEPS_BETWEEN
+                    refuse_product(source, partial(self._select, given), self._own, is_exact)
                 results.append(self._run_inspected(sql, given, budget, is_exact))
                 # Short statements never reach the progress handler.
                 self.progress += 1
@@ -608,12 +611,12 @@ class SQLiteDatabase:
         return results
 
     @contextmanager
-    def _select(self, given: Parameters, sql: str) -> Iterator[tuple[Iterable[Any], set[str]]]:
+    def _select(self, given: Parameters, sql: str, is_exact: bool) -> Iterator[Selected]:
         """Run a query under the rules of a command, whose steps it uses up; see `products`."""
-        # A new text counts its steps from 0 on every node.
-        inspected = self._inspected = self._inspect(sql, is_exact=True)
+        is_new = is_exact or sql not in self._known
+        inspected = self._inspected = self._inspect(sql, is_exact)
         with closing(raw_rows(_open(self._database), inspected.text, given)) as rows:
-            yield rows, inspected.read
+            yield rows, inspected.read if is_new else None
 
     def _run_unlimited(self, sql: str, given: Parameters) -> Value:
         refuse_words(sql)

@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from raft.errors import CommandError
+from raft.sqlite.commands import Unclear
 from raft.sqlite.files import KEPT_STATEMENTS, LONG_TEXT
 from raft.sqlite.parameters import placeholders_in
 from raft.sqlite.tables import Execute, quoted
@@ -29,8 +30,12 @@ _TABLES: Final = "SELECT name FROM main.sqlite_schema WHERE type = 'table'"
 Source = tuple[str, str, str]
 """The WITH and FROM clauses of a query for a statement's rows; and its only table, or ""."""
 
-Select = Callable[[str], AbstractContextManager[tuple[Iterable[Any], set[str]]]]
-"""Runs a query with the statement's parameters; gives its rows, and the tables that it reads."""
+Selected = tuple[Iterable[Any], set[str] | None]
+"""A query's rows, and the tables that it reads. Those are None if it was prepared earlier, because
+its record may then also name the tables of a view's former definition."""
+
+Select = Callable[[str, bool], AbstractContextManager[Selected]]
+"""Runs a query with the statement's parameters. With True, it prepares the query anew."""
 
 
 def source_of(sql: str) -> Source | None:
@@ -80,19 +85,24 @@ def _ends_rows(word: str, following: str = "") -> bool:
     return word in ("", "returning") or (word, following) in (("on", "conflict"), ("order", "by"))
 
 
-def refuse_product(source: Source, select: Select, own: Execute) -> None:
-    """Raise `CommandError` if the rows of `source` are large, and more than its tables have."""
+def refuse_product(source: Source, select: Select, own: Execute, is_exact: bool) -> None:
+    """Raise `CommandError` if the rows of `source` are large, and more than its tables have.
+
+    Unless `is_exact` is true, it may use a cached query, and then raises `Unclear` for large rows.
+    """
     common, rest, only_name = source
     # Unlike a view, one table cannot give more rows than it has.
     if only_name and any(folded(name) == only_name for (name,) in own(_TABLES)):
         return
-    with select(f"{common} SELECT * {rest}") as (rows, read):
+    with select(f"{common} SELECT * {rest}", is_exact) as (rows, read):
         if not any(size_bytes > PRODUCT_BYTES for size_bytes in _sizes_so_far(rows)):
             return
+    if read is None:
+        raise Unclear
     tables = [name for (name,) in own(_TABLES) if folded(name) in read]
     counts = (own(f"SELECT count(*) FROM main.{quoted(name)}") for name in tables)  # noqa: S608
     most = sum(count for found in counts for (count,) in found)
-    with select(f"{common} SELECT 1 {rest} LIMIT 1 OFFSET {most}") as (rows, _):
+    with select(f"{common} SELECT 1 {rest} LIMIT 1 OFFSET {most}", True) as (rows, _):
         if not list(rows):
             return
     raise CommandError(

@@ -95,3 +95,21 @@ def test_the_select_of_a_single_table_runs_only_once(shop: Node, monkeypatch) ->
     monkeypatch.setattr(products, "_sizes_so_far", None)
     run(shop, 'CREATE TABLE copy AS SELECT * FROM "Customer" WHERE i > 1')
     assert run(shop, "SELECT count(*) FROM copy") == [[[29]]]
+
+
+def test_a_cached_check_does_not_count_the_tables_of_a_former_view(shop: Node) -> None:
+    """A node that has restarted has no cache, and must decide as the others do."""
+    large = "CREATE TABLE large AS SELECT buyer FROM pairs LIMIT -1"
+    run(shop, large, "CREATE VIEW v AS SELECT 1, 2, buyer FROM large WHERE buyer < 0")
+    insert = "INSERT INTO report SELECT * FROM v"
+    assert run(shop, insert) == [[]]
+    run(shop, "DROP VIEW v", "CREATE VIEW v AS SELECT * FROM pairs")
+    assert reason(shop.execute(insert)) == "too-large"
+
+
+def test_a_repeated_statement_prepares_its_check_only_once(shop: Node) -> None:
+    insert = "INSERT INTO report SELECT * FROM pairs WHERE buyer = i AND i = ?"
+    before = shop.machine._count
+    shop.command(["many", [[insert, [each]] for each in range(10)]])
+    assert shop.machine._count - before == 2
+    assert run(shop, "SELECT count(*) FROM report") == [[[9]]]
