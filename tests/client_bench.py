@@ -15,10 +15,11 @@ from raft import errors
 from raft.client import RaftClient
 from raft.numbering import OpenedSession, SessionCall
 from raft.transport import commands
-from raft.transport.arguments import pack_plain, unpack_sessions
+from raft.transport.arguments import pack_plain
 from raft.transport.client.protocol import Results
 from raft.transport.endpoints import parse_dial
 from raft.transport.handshake import Handshake
+from raft.transport.record_arguments import unpack_sessions
 
 decode = msgspec.msgpack.decode
 

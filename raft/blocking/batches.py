@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 from raft.blocking.channel import Channel, Pending
 from raft.blocking.connections import Channels
+from raft.call_values import Indexed, ReadTerms
 from raft.client.links import Remaining
 from raft.errors import (
     CommandTooLarge,
@@ -24,7 +25,6 @@ from raft.errors import (
     Timeout,
     cause_of,
 )
-from raft.interfaces import Indexed, ReadTerms
 from raft.numbering import SessionCall
 from raft.transport.arguments import pack_commands
 from raft.transport.boxes import close_box, pair

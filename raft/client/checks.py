@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from raft.call_values import LONGEST_WAIT_SECONDS, ReadTerms
 from raft.errors import BadCommand, BadConfiguration
-from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms
 from raft.runtime.arguments import refuse_plain
 from raft.transport.endpoints import require_private, tidied
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, TypeVar, cast
 
+from raft.call_values import Indexed
 from raft.codec import ANY_SIZE, PLAIN, Codec
 from raft.errors import ResultDropped
-from raft.interfaces import Indexed
 from raft.runtime.arguments import refuse_plain
 
 T = TypeVar("T")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import glob
 import os
-import secrets
 from typing import BinaryIO
 
 from raft.errors import BadConfiguration
@@ -22,7 +21,7 @@ def open_partial(path: str) -> tuple[str, int]:
     """
     _refuse_existing(path)
     _remove_abandoned(path)
-    temporary = f"{path}.{secrets.token_hex(4)}.partial"
+    temporary = f"{path}.{os.urandom(4).hex()}.partial"
     return temporary, _make_locked(temporary)
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import shlex
 import stat
-import tempfile
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft.errors import BadConfiguration
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 FILE_BYTES: Final = 1 << 20
 
@@ -61,6 +62,9 @@ def write_private(path: Path, content: bytes) -> None:
 
     If root replaces a file of its own that another group may read, that remains so.
     """
+    # Imported here so that clients start faster.
+    import tempfile
+
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(descriptor, "wb") as file:

@@ -14,15 +14,7 @@ import msgspec
 
 from raft import errors
 from raft.codec import UNREADABLE
-from raft.core.configuration import Configuration, Member
-from raft.formats.records import (
-    NONCE_BYTES,
-    BadRecord,
-    decode_configuration,
-    decode_sessions,
-    encode_configuration,
-    encode_sessions,
-)
+from raft.core.configuration import Member
 
 PROTOCOL_VERSION: Final = 1
 """The version of the protocol that `raft.transport.commands` declares. It is sent in `Hello`."""
@@ -170,15 +162,7 @@ def unpack_plain(packed: bytes) -> Any:
 
 def pack_sessions(sessions: Sequence[bytes]) -> bytes:
     """Encode session ids in the format that `KeepSessions` and log entries share."""
-    return encode_sessions(sessions)
-
-
-def unpack_sessions(packed: bytes) -> list[bytes]:
-    """Decode a list of at most 1,000 session ids; raise `BadValue` if it is malformed."""
-    try:
-        return decode_sessions(packed)
-    except BadRecord as error:
-        raise BadValue(str(error)) from error
+    return pack_plain(list(sessions))
 
 
 _present_decoder = msgspec.msgpack.Decoder(list[bool])
@@ -190,15 +174,6 @@ def unpack_present(packed: bytes) -> list[bool]:
         return _present_decoder.decode(packed)
     except UNREADABLE as error:
         raise BadValue(f"not an array of booleans: {error}") from error
-
-
-def checked_nonce(nonce: bytes) -> bytes:
-    """Return the nonce of a new session; raise `BadCommand` if its size is wrong."""
-    if len(nonce) != NONCE_BYTES:
-        raise errors.BadCommand(
-            f"nonce has {len(nonce)} bytes; it must be {NONCE_BYTES} random bytes"
-        )
-    return nonce
 
 
 def checked_index(index: int | None) -> int | None:
@@ -242,16 +217,3 @@ def unpack_members(packed: bytes) -> tuple[Member, ...]:
     return tuple(
         Member(m.id, m.incarnation, m.peer_address, m.client_address, m.voter) for m in forms
     )
-
-
-def pack_configuration(configuration: Configuration) -> bytes:
-    """Return a configuration as `InstallSnapshot` carries it: the bytes of its log entry."""
-    return encode_configuration(configuration)
-
-
-def unpack_configuration(packed: bytes) -> Configuration:
-    """Decode a configuration; raise `BadValue` if it is malformed."""
-    try:
-        return decode_configuration(packed)
-    except BadRecord as error:
-        raise BadValue(str(error)) from error

@@ -1,4 +1,4 @@
-"""A node's process loads the web server and the Prometheus library only when it needs them."""
+"""What a node and a client import at their start, which takes much of its time."""
 
 import subprocess
 import sys
@@ -42,3 +42,20 @@ def test_late_modules_are_loaded_before_a_change_of_user_or_after_the_start(
     command = [sys.executable, "-c", PROGRAM, "-n", *words, *node.arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=60, cwd=tmp_path)
     assert ended.stdout.splitlines() == ["True True", f"{is_early} {is_early}", "True True"]
+
+
+SLOW = {
+    *("asyncio", "cryptography", "hashlib", "hmac", "ssl", "subprocess", "tempfile", "twisted"),
+    *("raft.core.messages", "raft.formats.records", "raft.interfaces", "zope.interface"),
+}
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("module", "more"), [("raft.blocking", {"click", "pathlib"}), ("raft.cli.kv", set())]
+)
+def test_a_blocking_client_imports_no_slow_module_that_few_calls_need(module, more):
+    program = f"import sys; old = {{*sys.modules}}; import {module}; print(*{{*sys.modules}} - old)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
+    assert "raft.blocking.client" in loaded
+    assert sorted((SLOW | more).intersection(loaded)) == []

@@ -19,17 +19,16 @@ from raft.transport.arguments import (
     error_from_description,
     pack_array,
     pack_commands,
-    pack_configuration,
     pack_members,
     pack_plain,
     pack_results,
     unpack_commands,
-    unpack_configuration,
     unpack_members,
     unpack_plain,
     unpack_results,
 )
 from raft.transport.commands import LargeBytes
+from raft.transport.record_arguments import pack_configuration, unpack_configuration
 from tests.transport.every_error import EVERY_ERROR
 
 
