@@ -12,7 +12,8 @@ SPACE: Final = r"[ \t-\r\ufeff]++"
 COMMENT: Final = r"--[^\n]*+|/\*(?>.*?\*/|.*)"
 # Python 3.11.2 matches a group with a possessive quantifier wrongly, so these groups are atomic.
 QUOTED: Final = r"""(?>(?:'[^']*+')+|(?:"[^"]*+")+|(?:`[^`]*+`)+|\[[^\]]*+\])"""
-LETTER: Final = r"[\w$\x80-\U0010ffff]"
+# It is `[\w$\x80-\U0010ffff]`, but that range takes milliseconds to compile in each pattern.
+LETTER: Final = r"[^\x00-#%-/:-@\[-^`{-\x7f]"
 BEFORE_VERB: Final = rf"(?>(?:{SPACE}|{COMMENT}|;)*)"
 
 _TOKEN: Final = re.compile(rf"{SPACE}|{COMMENT}|(?P<token>{QUOTED}|{LETTER}++|.)", re.DOTALL)

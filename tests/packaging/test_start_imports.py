@@ -52,10 +52,15 @@ SLOW = {
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    ("module", "more"), [("raft.blocking", {"click", "pathlib"}), ("raft.cli.kv", set())]
+    ("module", "slow"),
+    [
+        ("raft.blocking", {*SLOW, "click", "pathlib"}),
+        ("raft.cli.kv", SLOW),
+        ("raft.sqlite.cli.group", {"cryptography", "raft.replica", "twisted"}),
+    ],
 )
-def test_a_blocking_client_imports_no_slow_module_that_few_calls_need(module, more):
+def test_a_blocking_client_imports_no_slow_module_that_few_calls_need(module, slow):
     program = f"import sys; old = {{*sys.modules}}; import {module}; print(*{{*sys.modules}} - old)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
     assert "raft.blocking.client" in loaded
-    assert sorted((SLOW | more).intersection(loaded)) == []
+    assert sorted(slow.intersection(loaded)) == []

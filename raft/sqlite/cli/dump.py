@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 import os
 import re
-import secrets
 import sqlite3
 import sys
 from collections.abc import Iterator
@@ -81,7 +80,7 @@ def _output(file: str) -> Iterator[BinaryIO]:
         sys.stdout.buffer.flush()
         return
     _refuse_existing(file)
-    partial = Path(f"{file}.{secrets.token_hex(4)}.partial")
+    partial = Path(f"{file}.{os.urandom(4).hex()}.partial")
     try:
         output = open(partial, "xb", opener=lambda path, flags: os.open(path, flags, 0o600))  # noqa: SIM115
     except OSError as error:

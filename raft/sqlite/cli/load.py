@@ -19,7 +19,6 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli import consent
-from raft.cli.backup import warning_if_interrupted
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible, wait_option
 from raft.cli.json_output import print_result
 from raft.cli.progress import progress
@@ -231,6 +230,8 @@ def _wrap(copy: Path, backup: Path, version: int) -> int:
 
 
 def _send(cluster: Cluster, backup: Path, size_bytes: int, replace: bool, seconds: float) -> int:
+    from raft.cli.backup import warning_if_interrupted
+
     with cluster.blocking() as client, progress("Loading", size_bytes) as done:
 
         def sent(sent_bytes: int) -> None:

@@ -16,11 +16,9 @@ from typing import Final
 import click
 
 from raft.cli.progress import progress
-from raft.sqlite import computed_indexes
 from raft.sqlite.cli.originals import copy_database
 from raft.sqlite.cli.scripts import ScriptStatement, statements, text_chunks
 from raft.sqlite.commands import LARGEST_ID
-from raft.sqlite.machine import MAKE_NOTES
 from raft.sqlite.rules import FIRST_RELEASES, LOG_FUNCTIONS
 from raft.sqlite.tables import quoted, row_id_of
 from raft.sqlite.tokens import deferrals, tokens
@@ -219,6 +217,10 @@ def prepare(database: sqlite3.Connection, name: str) -> list[str]:
     raises `click.ClickException` if the database is damaged, or a table holds the maximum rowid.
     `name` is what messages call the source.
     """
+    # These import the replica and Twisted, which would triple the start of `raft sql STATEMENT`.
+    from raft.sqlite import computed_indexes
+    from raft.sqlite.machine import MAKE_NOTES
+
     # Statistics would let query plans differ between a node that has read them and one that has
     # not.
     ours = "name GLOB 'sqlite_stat[0-9]' OR name = '_raft_notes'"
@@ -240,6 +242,8 @@ def prepare(database: sqlite3.Connection, name: str) -> list[str]:
 
 
 def _check_integrity(database: sqlite3.Connection, name: str) -> None:
+    from raft.sqlite import computed_indexes
+
     # A CHECK may depend on the current time, and need only hold when its row is written.
     database.execute("PRAGMA ignore_check_constraints = ON")
     check = "PRAGMA integrity_check(1)"
