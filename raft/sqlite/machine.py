@@ -106,11 +106,11 @@ from raft.sqlite.rules import may_command, query_refusal, refuse_words
 from raft.sqlite.snapshots import copy_of, snapshot_of
 from raft.sqlite.statements import (
     ResultBudget,
-    checked_parameters,
     local_failure,
     raw_rows,
     run,
     run_portably,
+    statements_of,
 )
 from raft.sqlite.tokens import verb_of
 from raft.sqlite.versions import VERSION_KEYS, builtin_version
@@ -414,7 +414,7 @@ class SQLiteDatabase:
         """See `IPreviewingStateMachine`."""
         has_foreign_keys, self._rules_version = True, self._builtin_version()
         with suppress(CommandError):
-            if self._rules_version >= 4 and (found := migration_of(_statements(command)[0])):
+            if self._rules_version >= 4 and (found := migration_of(statements_of(command)[0])):
                 has_foreign_keys = found.has_foreign_keys
         self._set_up_connection(has_foreign_keys, index)
 
@@ -430,7 +430,7 @@ class SQLiteDatabase:
         if not self._needs_preview and (reason := advice_on(command)):
             return ["refused", reason]
         with suppress(CommandError):
-            statements = (sql for sql, _ in _statements(command)[0])
+            statements = (sql for sql, _ in statements_of(command)[0])
             if engines and (reason := missing_function(statements, engines)):
                 return ["refused", reason]
         return command
@@ -459,7 +459,7 @@ class SQLiteDatabase:
         match command:
             case ["refused", str(reason)] if self._rules_version >= 5:
                 raise CommandError("sql", reason)
-        statements, is_single = _statements(command)
+        statements, is_single = statements_of(command)
         if len(statements) > MOST_STATEMENTS and self._rules_version >= 5:
             text = f"a command may have {MOST_STATEMENTS} statements; split it into several"
             raise CommandError("too-large", text)
@@ -937,24 +937,3 @@ def _open(opened: Opened | None) -> Opened:
     if opened is None:
         raise StateMachineFailed("the database is not open")
     return opened
-
-
-def _statements(command: Value) -> tuple[list[Statement], bool]:
-    """Return the statements of a command, and whether it is an `execute`."""
-    match command:
-        case ["execute", sql, given] if isinstance(sql, str):
-            return [(sql, checked_parameters(given))], True
-        case ["execute", str(sql)]:
-            return [(sql, [])], True
-        case ["many", list(items)]:
-            return [_statement(item) for item in items], False
-    raise CommandError("bad-command", 'expected ["execute", sql, parameters] or many')
-
-
-def _statement(item: Value) -> Statement:
-    match item:
-        case [sql, given] if isinstance(sql, str):
-            return sql, checked_parameters(given)
-        case [str(sql)]:
-            return sql, []
-    raise CommandError("bad-command", "each of many must be [sql, parameters]")

@@ -14,7 +14,7 @@ from attrs import define
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import Value
 from raft.sqlite.files import LONG_TEXT, forget_statements
-from raft.sqlite.parameters import Parameters, mismatches, portable
+from raft.sqlite.parameters import Parameters, Statement, mismatches, portable
 from raft.sqlite.rules import LENGTH_LIMIT_BYTES, Scalar
 from raft.sqlite.tokens import tokens, verb_of
 
@@ -121,6 +121,27 @@ def checked_parameters(given: Any) -> Parameters:
         else:
             return given
     raise CommandError("bad-command", "parameters must be a list or dict of plain scalars")
+
+
+def statements_of(command: Value) -> tuple[list[Statement], bool]:
+    """Return the statements of a command, and whether it is an `execute`."""
+    match command:
+        case ["execute", sql, given] if isinstance(sql, str):
+            return [(sql, checked_parameters(given))], True
+        case ["execute", str(sql)]:
+            return [(sql, [])], True
+        case ["many", list(items)]:
+            return [_statement(item) for item in items], False
+    raise CommandError("bad-command", 'expected ["execute", sql, parameters] or many')
+
+
+def _statement(item: Value) -> Statement:
+    match item:
+        case [sql, given] if isinstance(sql, str):
+            return sql, checked_parameters(given)
+        case [str(sql)]:
+            return sql, []
+    raise CommandError("bad-command", "each of many must be [sql, parameters]")
 
 
 def run(
