@@ -9,7 +9,7 @@ of any size passes, and so does a join along foreign keys.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from functools import lru_cache
 from typing import Any, Final
@@ -95,7 +95,7 @@ def refuse_product(source: Source, select: Select, own: Execute, is_exact: bool)
     if only_name and any(folded(name) == only_name for (name,) in own(_TABLES)):
         return
     with select(f"{common} SELECT * {rest}", is_exact) as (rows, read):
-        if not any(size_bytes > PRODUCT_BYTES for size_bytes in _sizes_so_far(rows)):
+        if not _are_large(rows):
             return
     if read is None:
         raise Unclear
@@ -113,8 +113,12 @@ def refuse_product(source: Source, select: Select, own: Execute, is_exact: bool)
     )
 
 
-def _sizes_so_far(rows: Iterable[Any]) -> Iterator[int]:
+def _are_large(rows: Iterable[Any]) -> bool:
+    """Return whether `rows` have more than `PRODUCT_BYTES`, as soon as that is known."""
     size_bytes = 0
     for row in rows:
-        size_bytes += _VALUE_BYTES * len(row) + sum([len(it) for it in row if type(it) is bytes])
-        yield size_bytes
+        for value in row:
+            size_bytes += _VALUE_BYTES + len(value) if type(value) is bytes else _VALUE_BYTES
+        if size_bytes > PRODUCT_BYTES:
+            return True
+    return False

@@ -92,7 +92,7 @@ def test_the_check_changes_no_other_refusal(shop: Node, select: str) -> None:
 
 
 def test_the_select_of_a_single_table_runs_only_once(shop: Node, monkeypatch) -> None:
-    monkeypatch.setattr(products, "_sizes_so_far", None)
+    monkeypatch.setattr(products, "_are_large", None)
     run(shop, 'CREATE TABLE copy AS SELECT * FROM "Customer" WHERE i > 1')
     assert run(shop, "SELECT count(*) FROM copy") == [[[29]]]
 
