@@ -59,7 +59,7 @@ def gather(cluster: Cluster) -> list[Row]:
     rows: dict[str, Row] = {}
     asked: set[str] = set()
     wanted: dict[str, str] = dict.fromkeys(cluster.endpoints, "")
-    first, survey = FoundCluster(), Survey(cluster)
+    first, survey = FoundCluster(), StatusRounds(cluster)
     while wanted:
         asked.update(wanted)
         found = list(of_one_cluster(survey.ask(wanted), first))
@@ -99,11 +99,11 @@ def _is_nameless_at(row: Row, address: str) -> bool:
 
 def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
     """Fetch the status of each address in parallel; `wanted` maps addresses to expected ids."""
-    return Survey(cluster).ask(wanted)
+    return StatusRounds(cluster).ask(wanted)
 
 
 @define(eq=False)
-class Survey:
+class StatusRounds:
     """Fetches statuses in rounds.
 
     A node that hangs would delay the whole table. So once any node has answered, the others get

@@ -80,7 +80,7 @@ class Story:
 
 
 @define
-class Stream:
+class WriteStream:
     """A stream of small writes, one every few milliseconds, that continues during the failover.
 
     Attributes:
@@ -218,7 +218,7 @@ class Demo:
         """Kill the leader during a stream of writes, report the outage, and return its id."""
         leader = await self.cluster.wait_for_leader(TIMEOUT_SECONDS)
         self.story.chapter(f"Killing the leader, {leader}, with SIGKILL while writes continue")
-        stream = Stream(self.reactor, client, self.ledger)
+        stream = WriteStream(self.reactor, client, self.ledger)
         running = Deferred.fromCoroutine(stream.run())
         try:
             await deferLater(self.reactor, CALM_SECONDS)

@@ -184,7 +184,9 @@ def _attempt(request: _Request, first: int | None, check_signals: Callable[[], N
         if request.save is not None:
             _check_outside("--save", request.save, source)
             save = partial(_save, request.save, request.keys, source)
-        options = run.Options(writer, recording, query, request.state_every, request.migrate, save)
+        options = run.ReplayOptions(
+            writer, recording, query, request.state_every, request.migrate, save
+        )
         total = source.last_index - source.snapshot_index
         with progress("Replaying", total, unit="entries") as show:
 

@@ -24,7 +24,7 @@ from raft.internal_interfaces import SwitchFailed
 from raft.node.log.entries import entry_of
 from raft.replay.recording import RecordingWriter
 from raft.replay.report import Difference, Report
-from raft.replay.run import Options
+from raft.replay.run import ReplayOptions
 from raft.replay.source import Source
 from raft.replica import Result
 from raft.replica.error_facts import class_name
@@ -46,12 +46,12 @@ class Replayed:
     """
 
     source: Source
-    options: Options
+    options: ReplayOptions
     report: Report
     entries: dict[int, dict[str, object]]
 
     @classmethod
-    def of(cls, source: Source, options: Options, report: Report) -> Replayed:
+    def of(cls, source: Source, options: ReplayOptions, report: Report) -> Replayed:
         """Read the entries that the report names; the log must still be open."""
         named = [each.index for each in report.first_differences() if each.is_exact]
         if report.failed_index is not None:

@@ -11,7 +11,7 @@ from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, consistency_options
 from raft.cli.json_output import from_json
 from raft.cli.key_machines import usage_of
-from raft.cli.kv import Context
+from raft.cli.kv import KeyValueTarget
 from raft.cli.kv_transfer import has_keys
 from raft.codec import LIMIT_OF_NODES, PLAIN
 from raft.errors import RaftError
@@ -32,7 +32,7 @@ def write(cluster: Cluster, command: str, **_: bool) -> int:
     "a", 1] is for the key-value store, and ["execute", "DELETE FROM t"] for the SQLite database. If
     the command is refused, the reason is printed to standard error and the exit code is 1.
     """
-    context = Context(cluster, as_json=True)
+    context = KeyValueTarget(cluster, as_json=True)
     value = context.value(text_of(command), "COMMAND")
     with context.connect() as client:
         click.echo(context.text(client.write(_with_place(client, value))))
@@ -50,7 +50,7 @@ def read(
 
     If QUERY is -, it is read from standard input. A query never changes the state.
     """
-    context = Context(cluster, as_json=True)
+    context = KeyValueTarget(cluster, as_json=True)
     value = context.value(text_of(query), "QUERY")
     with context.connect() as client:
         value = _with_place(client, value)

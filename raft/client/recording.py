@@ -32,12 +32,12 @@ CURRENT = frozenset({"", "linearizable", "lease"})
 """The consistency levels that `raft check` can verify. Other reads are not recorded."""
 
 
-class Recording:
+class HistoryWriter:
     """Writes the history of one client.
 
     Commands and queries that are not for the key-value store are left out. Clients on one host may
-    share a file, each with its own `Recording`. Clients on different hosts may not, because their
-    clocks cannot be compared.
+    share a file, each with its own `HistoryWriter`. Clients on different hosts may not, because
+    their clocks cannot be compared.
     """
 
     log = Logger()

@@ -39,7 +39,7 @@ class RetryPauses:
         self._count = 0
 
 
-class Route:
+class SearchOrder:
     """The order of addresses in the search for the leader. Each is tried at most once per round.
 
     A *hint*, the address in a redirect, is tried next. Then come the endpoints, and then the

@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from weakref import WeakSet
 
 from raft.client.links import L, Link, Links, Remaining
-from raft.client.route import RetryPauses, Route
+from raft.client.route import RetryPauses, SearchOrder
 from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
@@ -353,7 +353,7 @@ class NodeSearch(Generic[L]):
         self,
         step: Step[L, Answer],
         remaining: Remaining,
-        route: Route,
+        route: SearchOrder,
         pauses: RetryPauses,
         may_retry: Callable[[RaftError], bool],
         reach: Callable[[str, float], Awaitable[L]] | None = None,
@@ -401,16 +401,16 @@ class NodeSearch(Generic[L]):
                         self.last_error = last = failure
                         has_reason = True
 
-    def _route(self, addresses: Iterable[str]) -> Route:
-        return Route(addresses, canonical, self.members)
+    def _route(self, addresses: Iterable[str]) -> SearchOrder:
+        return SearchOrder(addresses, canonical, self.members)
 
-    def _fresh_route(self) -> Route:
+    def _fresh_route(self) -> SearchOrder:
         route, kept = self._route(self.addresses), self.links.kept
         if kept is not None:
             route.hint(kept.address)
         return route
 
-    def _random_route(self) -> Route:
+    def _random_route(self) -> SearchOrder:
         addresses, kept = self._rng.sample(self.addresses, len(self.addresses)), self.links.kept
         return self._route(addresses if kept is None else [*addresses, kept.address])
 

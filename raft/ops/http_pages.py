@@ -73,7 +73,7 @@ INDEX = "".join(
 ).encode()
 
 
-class Pages(Resource):
+class RootResource(Resource):
     """The root resource, which checks each request and then routes it to its page."""
 
     isLeaf = True

@@ -43,7 +43,7 @@ MachineFactory = Callable[[str], tuple[object, Codec]]
 
 
 @frozen
-class Options:
+class ReplayOptions:
     """What a replay does besides applying entries.
 
     Attributes:
@@ -69,7 +69,10 @@ class _NodeWouldStop(Exception):
 
 
 def replay(
-    source: Source, factory: MachineFactory, options: Options, progress: Callable[[int], object]
+    source: Source,
+    factory: MachineFactory,
+    options: ReplayOptions,
+    progress: Callable[[int], object],
 ) -> Report:
     """Replay the entries of `source` on a new state machine, and return a `Report`.
 
@@ -134,7 +137,7 @@ class _Run:
         self,
         source: Source,
         factory: MachineFactory,
-        options: Options,
+        options: ReplayOptions,
         progress: Callable[[int], object],
     ) -> None:
         self.report = Report(last_index=source.snapshot_index, notes=list(source.notes))

@@ -18,7 +18,7 @@ from raft import errors
 from raft.batching import request_queues
 from raft.batching.batches import BOX_BYTES, FULL_BYTES, FULL_REQUESTS, REQUEST_BYTES
 from raft.client import RaftClient
-from raft.client.route import HOPS, RetryPauses, Route
+from raft.client.route import HOPS, RetryPauses, SearchOrder
 from raft.codec import Codec
 from raft.core.configuration import Member
 from raft.transport import commands
@@ -814,7 +814,7 @@ def test_a_hint_that_is_no_address_or_is_not_allowed_is_passed_over(hint: str) -
 
 def test_a_chain_of_hints_has_an_end() -> None:
     """sc-Q8."""
-    route = Route(["127.0.0.1:1"], lambda address: parse_dial(address).text)
+    route = SearchOrder(["127.0.0.1:1"], lambda address: parse_dial(address).text)
     visited = 0
     while route.next():
         visited += 1

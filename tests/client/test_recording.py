@@ -15,7 +15,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from raft import errors
-from raft.client.recording import Recording
+from raft.client.recording import HistoryWriter
 from raft.testing.history import Operation
 from raft.testing.linearizability import KEY_VALUE, Verdict, check
 from raft.tools.checker.history_file import read_history
@@ -71,7 +71,7 @@ def test_each_outcome_is_what_the_client_was_told(tmp_path: Path) -> None:
         (ValueError(), None),
     ]
     file = io.StringIO()
-    recording = Recording(file)
+    recording = HistoryWriter(file)
     for error, _ in outcomes:
         answer: Deferred[Any] = Deferred()
         found = Outcome(recording.command(["set", "k", 1], answer))
@@ -83,7 +83,7 @@ def test_each_outcome_is_what_the_client_was_told(tmp_path: Path) -> None:
 def test_what_runs_at_once_is_done_by_several() -> None:
     """A client of a history has one operation open at a time."""
     file = io.StringIO()
-    recording = Recording(file, "c")
+    recording = HistoryWriter(file, "c")
     answers: list[Deferred[Any]] = [Deferred() for _ in range(4)]
     for each in answers[:3]:
         recording.command(["set", "k", 1], each)
@@ -145,7 +145,7 @@ def test_a_file_that_fails_ends_the_recording_and_not_the_client(logged_errors: 
 
 def test_values_that_json_has_not_are_written_so_that_equal_ones_are_equal() -> None:
     file = io.StringIO()
-    recording = Recording(file)
+    recording = HistoryWriter(file)
     values = [{1: "a", b"k": [b"v"]}, {"$bytes": "00"}, float("nan"), float("-inf"), 10**30]
     for each in values:
         recording.command(["set", "k", each], Deferred())

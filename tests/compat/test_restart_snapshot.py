@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from raft.storage.directory.restart_snapshot import NAME, Origin, RestartSnapshotFile
+from raft.storage.directory.restart_snapshot import NAME, RestartHeader, RestartSnapshotFile
 from raft.storage.directory.rewriting import rewrite
 from raft.storage.files import RealFiles
 
@@ -13,7 +13,7 @@ FIXTURE = Path(__file__).with_name("restart-1.bin")
 def test_the_first_format_is_read(tmp_path):
     shutil.copy(FIXTURE, tmp_path / NAME)
     meta, origin, chunks = RestartSnapshotFile(RealFiles(), str(tmp_path), 7).open()
-    assert (meta.index, meta.term, origin) == (20, 3, Origin(15, bytes(range(32))))
+    assert (meta.index, meta.term, origin) == (20, 3, RestartHeader(15, bytes(range(32))))
     assert list(chunks) == [b"state"]
 
 

@@ -7,7 +7,7 @@ from raft.formats import records
 from raft.formats.records import Kind
 from raft.objects import Durable
 from raft.replica import Replica, chain, schemas
-from raft.replica.chain import IN_EFFECT, STALE, Calls, Entry
+from raft.replica.chain import IN_EFFECT, STALE, OutcomeEntry, SessionResults
 
 WRITE = [("rows", b"key", b"\x01")]
 
@@ -28,11 +28,11 @@ class Log:
         return self.replica.apply(record, 0, index, index + 1).results[0]
 
     def outcome(self, **fields):
-        entry = Entry(self.replica.last_applied + 1, self.replica.chain.basis, **fields)
+        entry = OutcomeEntry(self.replica.last_applied + 1, self.replica.chain.basis, **fields)
         return self.apply(Kind.OUTCOME, chain.encode(entry))
 
     def calls(self, first, count=1, low_mark=0):
-        return Calls(self.session.id, first, low_mark, [b"\xc0"] * count)
+        return SessionResults(self.session.id, first, low_mark, [b"\xc0"] * count)
 
     @property
     def rows(self):
@@ -48,7 +48,7 @@ def test_numbers_that_are_not_new_make_the_whole_entry_stale():
         [log.calls(4)],
         [log.calls(7, 2), log.calls(8)],
         [log.calls(7, low_mark=8)],
-        [log.calls(7), Calls(bytes(16), 1, 0, [b"\xc0"])],
+        [log.calls(7), SessionResults(bytes(16), 1, 0, [b"\xc0"])],
     ):
         assert log.outcome(writes=WRITE, calls=calls) is STALE
     assert (log.rows, sorted(log.session.results)) == (0, [5, 6])
@@ -56,7 +56,7 @@ def test_numbers_that_are_not_new_make_the_whole_entry_stale():
 
 def test_a_result_may_be_a_written_row_or_an_error():
     log = Log()
-    log.outcome(writes=WRITE, calls=[Calls(log.session.id, 1, 0, [0, ("CODE", b"\x80")])])
+    log.outcome(writes=WRITE, calls=[SessionResults(log.session.id, 1, 0, [0, ("CODE", b"\x80")])])
     assert log.session.results == {1: ("", b"\x01"), 2: ("CODE", b"\x80")}
 
 

@@ -22,7 +22,7 @@ from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import RealFiles
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import MarkSave
 
 MACHINES = "tests.replay.machines"
@@ -63,7 +63,7 @@ def write_directory(
     files = RealFiles(keys)
     directory = DataDirectory.open(str(path), server_id, cluster_id, files)
     owner = int(directory.identity.incarnation, 16)
-    writer = Recovery(files, str(path), 1 << 16, owner).run()
+    writer = LogRecovery(files, str(path), 1 << 16, owner).run()
     stored = SnapshotFiles(files, str(path), owner, lambda _: None)
     replica = Replica(machine) if machine is not None else None
     done = 0

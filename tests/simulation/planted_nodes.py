@@ -38,7 +38,7 @@ from raft.replica.sessions import Session, Sessions
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import Files, sync
 from raft.storage.snapshots import SnapshotWriter
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import LogWriter, Save
 from raft.transport.boxes import Box
 from raft.transport.client.protocol import ClientConnection
@@ -141,30 +141,30 @@ def saves_are_reported_before_they_are_written(patch: pytest.MonkeyPatch) -> Non
 @injected("I11")
 def recovery_drops_the_last_frame(patch: pytest.MonkeyPatch) -> None:
     """[D1]: a valid frame passes for a torn one."""
-    replay = Recovery._replay_entries
+    replay = LogRecovery._replay_entries
 
-    def forgetful(recovery: Recovery, content: bytes, position: int, end: int) -> int:
+    def forgetful(recovery: LogRecovery, content: bytes, position: int, end: int) -> int:
         segment_index = recovery.segment_index
         if not any(content[end : end + 64]) and segment_index.next_index > segment_index.first:
             return segment_index.next_index
         return replay(recovery, content, position, end)
 
-    patch.setattr(Recovery, "_replay_entries", forgetful)
+    patch.setattr(LogRecovery, "_replay_entries", forgetful)
 
 
 @injected("I11", "I2", "I3")
 def recovery_forgets_the_vote(patch: pytest.MonkeyPatch) -> None:
     """[E1]: the term is read, and whom it voted for in it is not."""
-    run = Recovery.run
+    run = LogRecovery.run
 
-    def forgetful(recovery: Recovery) -> LogWriter:
+    def forgetful(recovery: LogRecovery) -> LogWriter:
         writer = run(recovery)
         writer.segment_index.hard_state = HardState(
             writer.segment_index.hard_state.current_term, None
         )
         return writer
 
-    patch.setattr(Recovery, "run", forgetful)
+    patch.setattr(LogRecovery, "run", forgetful)
 
 
 @injected("I11", "raised")

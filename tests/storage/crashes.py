@@ -38,7 +38,7 @@ from raft.storage.directory.starts import (
 from raft.storage.files import replace_file
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.log import WriteAheadLog
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import LogWriter, MarkSave
 from tests.simulators.disk import SimulatedDisk
 
@@ -77,7 +77,7 @@ class Script:
     def open(self):
         if self.writer is not None:
             self.writer.close()
-        self.writer = Recovery(self.disk, DIRECTORY, SEGMENT_BYTES, 0).run()
+        self.writer = LogRecovery(self.disk, DIRECTORY, SEGMENT_BYTES, 0).run()
         self.snapshots = SnapshotFiles(self.disk, DIRECTORY, 0, lambda error: None)
         self.snapshots.load()
         mark = self.writer.segment_index.mark

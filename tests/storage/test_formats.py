@@ -41,7 +41,7 @@ from raft.storage.directory.data_directory import (
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal import frames, marks, segments
 from raft.storage.wal.log import WriteAheadLog
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import SimulatedDisk
 
@@ -74,7 +74,7 @@ def golden_files(monkeypatch):
     """Write a small log and a snapshot, with the one random number fixed."""
     monkeypatch.setattr("raft.storage.wal.segments.secrets.randbits", lambda bits: SEGMENT_ID)
     disk = SimulatedDisk()
-    writer = Recovery(disk, "/imagined", SEGMENT_BYTES, INCARNATION).run()
+    writer = LogRecovery(disk, "/imagined", SEGMENT_BYTES, INCARNATION).run()
     records = golden_records()
     ends = [0]
     for record in decode(records):

@@ -10,7 +10,7 @@ from raft.core.outputs import HardState
 from raft.formats.records import encode
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import RealFiles
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 
 OLD, NEW = "0" * 32, "1" * 32
 FOUNDING = HardState(1)
@@ -20,7 +20,7 @@ def written(path, hard_state, entries, term=1):
     """Make a directory of cluster OLD whose log has so many entries; return its identity."""
     directory = DataDirectory.open(path, "a", OLD)
     records = b"".join(encode(index, term, 0, 1, b"x") for index in range(1, entries + 1))
-    writer = Recovery(RealFiles(), path, 1 << 16, int(directory.identity.incarnation, 16)).run()
+    writer = LogRecovery(RealFiles(), path, 1 << 16, int(directory.identity.incarnation, 16)).run()
     writer.write([(1, hard_state, None, 1, entries + 1, records)])
     writer.seal()
     writer.close()

@@ -15,7 +15,7 @@ from raft.errors import StorageDamaged
 from raft.formats.records import encode
 from raft.interfaces import SnapshotMeta
 from raft.storage.wal.log import WriteAheadLog
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import SimulatedDisk
 
@@ -195,7 +195,7 @@ def test_recovery_and_reading_agree_with_a_model_of_lists():
 def test_an_index_entry_covers_many_frames():
     """One entry in memory for each 64 KiB of the log, however small the frames."""
     disk = SimulatedDisk()
-    writer = Recovery(disk, "/imagined", 1 << 20, 0).run()
+    writer = LogRecovery(disk, "/imagined", 1 << 20, 0).run()
     writer.write([(1, HardState(1), None, 0, 0, b"")])
     for index in range(1, 4001):
         writer.write([(index, None, None, index, index + 1, encode(index, 1, 0, 1, b"x" * 20))])

@@ -16,7 +16,7 @@ from raft.storage.snapshots import SnapshotWriter
 from raft.storage.wal import frames, segments, writer
 from raft.storage.wal.frames import Frame
 from raft.storage.wal.marks import Mark
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.segments import Segment
 from raft.storage.wal.writer import LogWriter
 from tests.storage.crashes import (
@@ -174,7 +174,7 @@ def recycled_segments_without_a_chain(patch):
     patch.setattr(segments.secrets, "randbits", lambda bits: id)
     patch.setattr(segments, "prepare", reuse)
     patch.setattr(LogWriter, "_remove_oldest", keep_oldest)
-    patch.setattr(Recovery, "_check_chain", lambda *arguments: None)
+    patch.setattr(LogRecovery, "_check_chain", lambda *arguments: None)
 
 
 def hard_state_after_the_entries(patch):
@@ -216,7 +216,7 @@ def truncation_that_is_not_written(patch):
 
 def last_frame_not_written_again(patch):
     """What recovery has read from the page cache passes for what is on the disk."""
-    patch.setattr(Recovery, "_rewrite_last_frame", lambda self: None)
+    patch.setattr(LogRecovery, "_rewrite_last_frame", lambda self: None)
 
 
 def directory_not_synced_at_the_start(patch):
@@ -226,7 +226,7 @@ def directory_not_synced_at_the_start(patch):
         with contextlib.suppress(FileNotFoundError):
             self.files.unlink(os.path.join(self.directory, segments.TEMPORARY_NAME))
 
-    patch.setattr(Recovery, "_remove_leftovers", remove_leftovers)
+    patch.setattr(LogRecovery, "_remove_leftovers", remove_leftovers)
 
 
 PLANTED = [

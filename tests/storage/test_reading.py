@@ -11,7 +11,7 @@ from raft.errors import InvariantViolated, StorageDamaged
 from raft.formats.records import HEADER_BYTES, encode
 from raft.storage.wal import frames
 from raft.storage.wal.reading import MOST_CURSORS, MOST_OPEN, WINDOW_BYTES
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from tests.simulators.disk import SimulatedDisk
 
 SEGMENT_BYTES = 4096
@@ -23,7 +23,7 @@ def record(index, term=1, size=100):
 
 
 def opened(disk, segment_bytes=SEGMENT_BYTES):
-    return Recovery(disk, "/imagined", segment_bytes, 0).run()
+    return LogRecovery(disk, "/imagined", segment_bytes, 0).run()
 
 
 def append(writer, start, count, term=1, size=100, hard_state=None, truncate_from=None):

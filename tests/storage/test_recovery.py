@@ -32,7 +32,7 @@ from raft.storage.wal.marks import (
     encode_segment,
     encode_truncate,
 )
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import SimulatedDisk
 from tests.storage.crafted import BLOCK, SEGMENT_BYTES, VOTE, chained, opening, segment_of
@@ -55,7 +55,7 @@ def log_of(*segments_bodies, size_bytes=SEGMENT_BYTES):
 
 
 def recovering(files):
-    return Recovery(SimulatedDisk.holding(files), DIRECTORY, SEGMENT_BYTES, 0)
+    return LogRecovery(SimulatedDisk.holding(files), DIRECTORY, SEGMENT_BYTES, 0)
 
 
 def recovered(files):
@@ -370,7 +370,7 @@ def test_what_recovery_builds_on_is_on_the_disk_before_anything_follows():
     disk.pwrite(fd, [content[after(*FIRST) :]], after(*FIRST))
     disk.close(fd)
     disk.rename("early", segments.name(1))
-    writer = Recovery(disk, DIRECTORY, SEGMENT_BYTES, 0).run()
+    writer = LogRecovery(disk, DIRECTORY, SEGMENT_BYTES, 0).run()
     assert writer.segment_index.next_index == 3
     for _, files in disk.crash_states(len(disk.operations)):
         assert recovered(files).segment_index.next_index == 3

@@ -36,14 +36,14 @@ from raft.storage.directory.data_directory import (
     encode_identity,
 )
 from raft.storage.directory.divergence import DIVERGED_NAME, Divergence, write_divergence
-from raft.storage.directory.survivor import Pending, decode_pending, encode_pending
+from raft.storage.directory.survivor import PendingRecovery, decode_pending, encode_pending
 from raft.storage.files import RealFiles, read_all, replace_file
 from raft.storage.repair import execution as repair
 from raft.storage.repair import plan as repair_plan
 from raft.storage.repair import survey as room
 from raft.storage.repair.survey import RecoveryPlan, Survey, plan, surveyed
 from raft.storage.wal.log import WriteAheadLog
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from tests.simulators.disk import SimulatedDisk
 from tests.storage.damaged_logs import damaged, in_the_middle, last_of, long_log, wals
 
@@ -59,7 +59,7 @@ NOTE = RecoveryNote("c+1", "c", 1_700_000_000, "raft recover x", encode_configur
 def fill(files: Any, path: str, identity: DirectoryIdentity, count: int, term: int = 2) -> None:
     """Write a log of `count` entries, the first with the members, the last one of `term`."""
     replace_file(files, path, IDENTITY_NAME, encode_identity(identity))
-    writer = Recovery(files, path, SEGMENT_BYTES, int(identity.incarnation, 16)).run()
+    writer = LogRecovery(files, path, SEGMENT_BYTES, int(identity.incarnation, 16)).run()
     records = encode(1, 1, 0, Kind.CONFIGURATION, encode_configuration(MEMBERS))
     for index in range(2, count + 1):
         records += encode(index, term if index == count else 1, index, Kind.COMMAND, b"command")
@@ -111,7 +111,7 @@ def test_the_formats_stand_still() -> None:
         "32a77463703a683a32a0c395a163b030303030303030303030303030303033a77463703a683a33a0"
         "c390"
     )
-    pending = Pending(7, 4, 6, b"identity", b"records")
+    pending = PendingRecovery(7, 4, 6, b"identity", b"records")
     assert encode_pending(pending).hex() == (
         "524146545352560a01000000ba5d884b070000000000000004000000000000000600000000000000"
         "080000006964656e746974797265636f726473"
@@ -223,7 +223,7 @@ def test_who_opens_the_directory_finishes_what_was_begun(tmp_path: Path) -> None
     made = plan(room.survey(path))
     renamed = encode_identity(evolve(made.survey.identity, cluster_id=made.note.cluster_id))
     number = int(identity.incarnation, 16)
-    survivor.begin(RealFiles(), path, Pending(number, made.term, 6, renamed, made.records))
+    survivor.begin(RealFiles(), path, PendingRecovery(number, made.term, 6, renamed, made.records))
     assert room.survey(path).is_pending
     with pytest.raises(BadConfiguration, match="start the node"):
         plan(room.survey(path))
@@ -240,7 +240,7 @@ def test_who_opens_the_directory_finishes_what_was_begun(tmp_path: Path) -> None
 
 
 def test_what_is_left_to_be_done_is_checked() -> None:
-    content = encode_pending(Pending(7, 4, 6, b"identity", b"records"))
+    content = encode_pending(PendingRecovery(7, 4, 6, b"identity", b"records"))
     for wrong in (b"", content[:-1], b"X" + content[1:], content[:20] + b"!" + content[21:]):
         with pytest.raises(StorageDamaged):
             decode_pending(wrong, "x")
@@ -249,11 +249,11 @@ def test_what_is_left_to_be_done_is_checked() -> None:
     disk = SimulatedDisk()
     fill(disk, DIRECTORY, identity_of("a"), 5)
     made = intended(disk)
-    survivor.begin(disk, DIRECTORY, Pending(1, made.term, 5, b"", made.records))
+    survivor.begin(disk, DIRECTORY, PendingRecovery(1, made.term, 5, b"", made.records))
     with pytest.raises(InvariantViolated):
         survivor.finish(disk, DIRECTORY)
     # As many entries as there should be, and not those: of another term.
-    survivor.begin(disk, DIRECTORY, Pending(1, made.term, 4, b"", made.records))
+    survivor.begin(disk, DIRECTORY, PendingRecovery(1, made.term, 4, b"", made.records))
     with pytest.raises(InvariantViolated):
         survivor.finish(disk, DIRECTORY)
 
@@ -289,7 +289,7 @@ def test_what_is_finished_does_not_come_back_once_the_log_goes_on(disk: Simulate
     made = intended(disk)
     room.carry_out(made, DIRECTORY, identity_on(disk), disk)
     finished = len(disk.operations)
-    writer = Recovery(disk, DIRECTORY, SEGMENT_BYTES, 1).run()
+    writer = LogRecovery(disk, DIRECTORY, SEGMENT_BYTES, 1).run()
     records = encode(8, made.term, 9, Kind.COMMAND, b"later")
     writer.write([(1, None, None, 8, 9, records)])
     writer.close()

@@ -13,7 +13,7 @@ from raft.formats.records import HEADER_BYTES, encode
 from raft.storage.files import failure
 from raft.storage.wal import frames, segments
 from raft.storage.wal.marks import Mark
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.segments import HEADER_BLOCK_BYTES, TEMPORARY_NAME, name
 from raft.storage.wal.writer import LARGE_FRAME_BYTES, MOST_FRAME_BYTES, MarkSave
 from tests.simulators.disk import SimulatedDisk
@@ -23,7 +23,7 @@ DIRECTORY = "/imagined"
 
 
 def opened(disk, segment_bytes=SEGMENT_BYTES):
-    return Recovery(disk, DIRECTORY, segment_bytes, 0).run()
+    return LogRecovery(disk, DIRECTORY, segment_bytes, 0).run()
 
 
 def record(index, size, term=1):

@@ -52,7 +52,7 @@ class _Response:
 
 @frozen
 class HttpCalls:
-    """Implements `raft.ops.api.server.Calls`. An unauthorized call raises synchronously."""
+    """Implements `raft.ops.api.server.NodeCalls`. An unauthorized call raises synchronously."""
 
     once: WriteOnce
     read_batch: Callable[[ReadBatch], None]

@@ -18,7 +18,7 @@ GROUP_BYTES: Final = 64 << 10
 """The size limit for merging batches into one proposal. The core's log merges runs up to it too."""
 
 
-class Queue(Protocol):
+class SessionQueue(Protocol):
     """The in-flight batches of one client session. See `session_order.PendingSession`."""
 
     end: int
@@ -49,7 +49,7 @@ class SequenceRange:
     end: int
     low_mark: int
     whole: bool = True
-    pending_session: Queue | None = None
+    pending_session: SessionQueue | None = None
     is_early: bool = False
     is_copy: bool = False
     copies: int = 0

@@ -26,7 +26,7 @@ from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Time
 from raft.formats.records import SESSION_HEADER_BYTES
 from raft.node.bounds import Bounds
 from raft.node.requests.answers import Answered, Outcome
-from raft.node.requests.batches import Batch, Queue, SequenceRange, too_early
+from raft.node.requests.batches import Batch, SequenceRange, SessionQueue, too_early
 from raft.node.requests.outcome_collector import OutcomeCollector
 from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
@@ -160,7 +160,7 @@ class SessionOrder:
         if pending_session.early:
             self._release(pending_session)
 
-    def _is_next(self, sequence_range: SequenceRange, pending_session: Queue) -> bool:
+    def _is_next(self, sequence_range: SequenceRange, pending_session: SessionQueue) -> bool:
         first = sequence_range.first
         return (
             first <= pending_session.end

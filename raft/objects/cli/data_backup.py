@@ -20,7 +20,7 @@ from raft.objects.durable.schema.plain_json import json_of
 from raft.objects.durable.state.store import FIELDS, TYPES, Opened, Store
 from raft.objects.durable.values import keys
 from raft.objects.durable.values.json_forms import spelled_out
-from raft.objects.durable.values.shapes import Misfit, Shape
+from raft.objects.durable.values.shapes import Shape, ValueTypeError
 from raft.objects.table import MISSING
 from raft.replica.backups import machine_chunks
 from raft.security.keys import Keyring
@@ -112,7 +112,7 @@ class BackupData:
         shown = spelled_out(keys.decode(key))
         try:
             return _encode({"key": shown, "value": json_of(table.items[1], row, is_exact)})
-        except Misfit as error:
+        except ValueTypeError as error:
             error.remedy = "JSON cannot hold it; restore the backup into a new cluster"
             raise self._error(error.at(f"{name}[{_encode(shown).decode()}]")) from None
 
@@ -120,7 +120,7 @@ class BackupData:
         """Encode a word of the command line: as JSON if that fits, and otherwise as a string."""
         shape = table.items[0]
         for read in (msgspec.json.decode, str):
-            with suppress(Misfit, KeyError, ValueError, msgspec.DecodeError):
+            with suppress(ValueTypeError, KeyError, ValueError, msgspec.DecodeError):
                 given = read(text)
                 if is_prefix and shape.kind == "tuple" and type(given) is not list:
                     given = [given]

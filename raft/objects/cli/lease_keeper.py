@@ -37,7 +37,7 @@ _MAIN: Final = (
 )
 
 
-class Report(NamedTuple):
+class LeaseReport(NamedTuple):
     """The worker's lease, its number of jobs in threads, and when the child has heard of them."""
 
     lease: int
@@ -118,13 +118,13 @@ def main() -> None:
         sys.stdin.buffer.readline(), type=tuple[Cluster, float]
     )
     client = cluster.client(reactor, sessions=False, timeout_seconds=lease_seconds / 2)
-    worker, report = os.getppid(), Report(0, 0, 0.0)
+    worker, report = os.getppid(), LeaseReport(0, 0, 0.0)
 
     def listen() -> None:
         nonlocal report
         for line in sys.stdin.buffer:
             lease, thread_count = map(int, line.split())
-            report = Report(lease, thread_count, time.monotonic())
+            report = LeaseReport(lease, thread_count, time.monotonic())
         os._exit(0)
 
     def renew() -> None:

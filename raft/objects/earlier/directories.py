@@ -48,7 +48,7 @@ from raft.storage.files import failure
 from raft.storage.repair.inspection import StoppedLog, stopped_log
 from raft.storage.repair.survey import READ_BYTES, Survey, claimed, surveyed, would_elect
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import LogWriter, MarkSave
 
 _MARK_BYTES: Final = 4096
@@ -275,7 +275,7 @@ class _Target:
             raise BadConfiguration(f"{path} has changed meanwhile; convert again")
         owner = int(directory.identity.incarnation, 16)
         writer = stack.enter_context(
-            closing(Recovery(files, path, SEGMENT_SIZE_BYTES, owner).run())
+            closing(LogRecovery(files, path, SEGMENT_SIZE_BYTES, owner).run())
         )
         snapshots = SnapshotFiles(files, path, owner, lambda _: None)
         snapshots.load()

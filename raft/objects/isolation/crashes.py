@@ -19,7 +19,7 @@ from typing import Final
 
 STACK_FILE: Final = "crash-stack"
 CALLS_FILE: Final = "crash-calls"
-REHEARSALS_FILE: Final = "crash-rehearsals"
+DRY_RUNS_FILE: Final = "crash-rehearsals"
 TIMERS_MODULE: Final = "timer_runs.py"
 """The file that calls the commands of timers, schedules and passes."""
 
@@ -99,7 +99,7 @@ class CrashFiles:
         return self._descriptors[name]
 
 
-class FatalRehearsals:
+class FatalDryRuns:
     """Counts the rehearsals of a migration during which the node's process has ended.
 
     The file must outlive only the process, and the node works without it.
@@ -109,7 +109,7 @@ class FatalRehearsals:
     """
 
     def __init__(self, directory: str, release: int) -> None:
-        self._path, self._release = Path(directory, REHEARSALS_FILE), release
+        self._path, self._release = Path(directory, DRY_RUNS_FILE), release
         self._is_running = False
         self.count = 0
 

@@ -20,7 +20,7 @@ from raft.objects.durable.schema.evolution import recorded_for
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.job_names import all_names
-from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Part
 from raft.objects.release.conditions import Condition
@@ -32,7 +32,7 @@ from raft.objects.roles import by_request_name
 
 
 @define
-class Change:
+class CodeChange:
     """One change, under the `name` that `--accept` takes.
 
     Attributes:
@@ -110,7 +110,7 @@ class Changes:
         # In the format of `old`, it has nothing that `old` could not have had.
         self.old, self.new, self.served = old, replace(new, format=old.format), served
         self.edits_rows = self.edits_jobs = False
-        self.found: dict[str, Change] = {}
+        self.found: dict[str, CodeChange] = {}
         self.due = {at: it for at, it in served.plan.migrations.items() if at > old.version}
         self.new_fields: set[str] = set()
         self.new_commands: set[str] = set()
@@ -131,20 +131,20 @@ class Changes:
             self._compare_queue(name, old.queues.get(name, Queue()), new.queues.get(name, Queue()))
         self._compare_classes()
 
-    def _change(self, name: str, sentence: str = "") -> Change:
-        change = self.found.setdefault(name, Change(name, is_accepted=self._is_accepted))
+    def _change(self, name: str, sentence: str = "") -> CodeChange:
+        change = self.found.setdefault(name, CodeChange(name, is_accepted=self._is_accepted))
         if sentence:
             change.say(sentence)
         return change
 
-    def _edits(self, root: Edit) -> Iterator[tuple[Edit, Change]]:
+    def _edits(self, root: Edit) -> Iterator[tuple[Edit, CodeChange]]:
         for edit in edits_in(root, self._retired):
             is_known = edit.records and edit.name in self.found
             yield edit, self._change(edit.name, "" if is_known else _sentence(edit))
 
     def _members(
         self, old: dict[str, Member], new: dict[str, Member], name: str, label: str
-    ) -> Iterator[tuple[Edit, Change]]:
+    ) -> Iterator[tuple[Edit, CodeChange]]:
         """Yield the edits of fields or arguments, whose names fill in `name` and `label`."""
         before, after = self.old.parts(old), self.new.parts(new)
         for key, part in sorted((before | after).items()):
@@ -325,7 +325,7 @@ class Changes:
             if new.kind == "command":
                 self.new_commands.add(name)
 
-    def _judge_lost_schedule(self, change: Change, new_schedules: list[str]) -> None:
+    def _judge_lost_schedule(self, change: CodeChange, new_schedules: list[str]) -> None:
         """Refuse what may be a renamed schedule, since a cluster keeps its dates by its name."""
         if new_schedules and change.name not in self._retired:
             others = listed([f"{each}()" for each in sorted(new_schedules)], "or")
@@ -364,7 +364,7 @@ class Changes:
         ):
             self._judge_result(edit, change, name)
 
-    def _judge_argument(self, edit: Edit, change: Change, method: str, may_store: bool) -> None:
+    def _judge_argument(self, edit: Edit, change: CodeChange, method: str, may_store: bool) -> None:
         self._judge_meaning(edit, change)
         if _judge_constraints(edit, change, may_store) and not change.postponed:
             change.fails_newer.add(method)
@@ -394,7 +394,7 @@ class Changes:
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
 
-    def _judge_new_input(self, edit: Edit, change: Change) -> None:
+    def _judge_new_input(self, edit: Edit, change: CodeChange) -> None:
         """Find the stored values that a command may replace by the default of this input.
 
         A node keeps the field for an older caller only if the argument's own class is stored.
@@ -418,11 +418,11 @@ class Changes:
     def _in_subclasses(self, edit: Edit) -> set[str]:
         """Return this field of a record as each stored subclass of that record has it."""
         owner, _, name = edit.name.rpartition(".")
-        nodes = (it for each in self.served.fields for it in nodes_in(each.node))
-        heads = (each.head() for each in nodes if isinstance(each, Record))
+        converters = (it for each in self.served.fields for it in converters_in(each.converter))
+        heads = (each.head() for each in converters if isinstance(each, Record))
         return {f"{each}.{name}" for each in heads if owner in each.classes[1:]}
 
-    def _judge_deleted_input(self, edit: Edit, change: Change, method: str) -> None:
+    def _judge_deleted_input(self, edit: Edit, change: CodeChange, method: str) -> None:
         """Judge a new caller on an older node, which has this field or argument."""
         stored, tag = self._stored_before, edit.records[0].tag if edit.records else None
         if tag in stored.nested:
@@ -437,14 +437,14 @@ class Changes:
         """Return whether a node fills in this field of an argument, although not of a row."""
         roots = (it for each in self.served.operations for it in each.arguments.values())
         return edit.records is not None and any(
-            slot.stored_name == edit.key and node.described.attributes[slot.name].factory
+            slot.stored_name == edit.key and converter.described.attributes[slot.name].factory
             for root in roots
-            for node in nodes_in(root)
-            if isinstance(node, Record) and node.tag == edit.records[1].tag
-            for slot in node.slots
+            for converter in converters_in(root)
+            if isinstance(converter, Record) and converter.tag == edit.records[1].tag
+            for slot in converter.slots
         )
 
-    def _judge_result(self, edit: Edit, change: Change, method: str) -> None:
+    def _judge_result(self, edit: Edit, change: CodeChange, method: str) -> None:
         self._judge_meaning(edit, change, is_result=True)
         if edit.records:
             # The method builds this record from stored values, and no caller checks a result.
@@ -460,7 +460,7 @@ class Changes:
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
 
-    def _judge_meaning(self, edit: Edit, change: Change, is_result: bool = False) -> None:
+    def _judge_meaning(self, edit: Edit, change: CodeChange, is_result: bool = False) -> None:
         """Find the values that would arrive as other ones, without any error."""
         if edit.successor and self._access(edit, change) is not Access.REPLACED:
             owner, _, name = edit.name.rpartition(".")
@@ -477,7 +477,7 @@ class Changes:
                 "field or argument.",
             )
 
-    def _waits(self, edit: Edit, change: Change) -> bool:
+    def _waits(self, edit: Edit, change: CodeChange) -> bool:
         """Return whether the new values are stored ones, which the plan postpones anyway."""
         if (values := _widening(edit)) not in self.widened:
             return False
@@ -485,7 +485,7 @@ class Changes:
             change.postponed.append((f"use {listed(values)}", _lower(edit.label)))
         return True
 
-    def _access(self, edit: Edit, change: Change) -> Access | None:
+    def _access(self, edit: Edit, change: CodeChange) -> Access | None:
         """Return what a node lets an older caller do with a deleted field."""
         if edit.records is None or edit.old is None:
             return None
@@ -493,8 +493,8 @@ class Changes:
         gap = Gap(
             [*new.fields.keys() - old.fields], {edit.key: b""}, {edit.key: edit.old.names[-1]}
         )
-        nodes = (it for each in self.served.fields for it in nodes_in(each.node))
-        gaps = {it: gap for it in nodes if isinstance(it, Record) and it.tag == new.tag}
+        converters = (it for each in self.served.fields for it in converters_in(each.converter))
+        gaps = {it: gap for it in converters if isinstance(it, Record) and it.tag == new.tag}
         difference = Difference(self.old.version, False, gaps)
         access = next(iter(accesses_of(self.served, difference, self.new.version).values()), None)
         if access is Access.REPLACED:
@@ -507,7 +507,7 @@ class Changes:
             return Access.ERASED
         return access
 
-    def _takes_deleted(self, edit: Edit, change: Change) -> bool:
+    def _takes_deleted(self, edit: Edit, change: CodeChange) -> bool:
         if (access := self._access(edit, change)) is not None:
             return access is Access.STORED
         new = edit.records[1] if edit.records else None
@@ -613,7 +613,7 @@ class Changes:
         return bool(new.fields.keys() - old.fields) and not is_retired
 
 
-def _judge_constraints(edit: Edit, change: Change, may_store: bool = True) -> bool:
+def _judge_constraints(edit: Edit, change: CodeChange, may_store: bool = True) -> bool:
     """Return whether the new release allows values here that the previous one refuses.
 
     Reading checks no constraint. But a release cannot pass or save again what it has read.
@@ -629,7 +629,7 @@ def _judge_constraints(edit: Edit, change: Change, may_store: bool = True) -> bo
 
 
 def _fails(
-    writer: Part | None, reader: Part | None, change: Change | None, is_argument: bool = False
+    writer: Part | None, reader: Part | None, change: CodeChange | None, is_argument: bool = False
 ) -> bool:
     """Return whether a reader fails at some value, or else give `change` any condition."""
     if reader is None:

@@ -28,12 +28,12 @@ from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import Store
 from raft.objects.durable.timers.timer_claims import HiddenFields
 from raft.objects.durable.values import pack, unpack
-from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.annotations import converter_of
+from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.marks import without_marks
-from raft.objects.durable.values.nodes import Node
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import Misfit, Part, Shape
+from raft.objects.durable.values.shapes import Part, Shape, ValueTypeError
 from raft.objects.methods import Refusal as RefusalError
 from raft.objects.release import constraints
 from raft.objects.release.description import (
@@ -89,31 +89,34 @@ def _initial_digests(served: Served) -> Iterator[tuple[str, str]]:
     defaults = decorated_defaults(served.kind)
     for field in served.plan.new_fields():
         value = defaults.get(field.name, getattr(served.kind, field.name, MISSING))
-        with suppress(Misfit):
+        with suppress(ValueTypeError):
             field.begin_with(unforwarded(value) if isinstance(value, Table) else value)
             if writes := field.initial_writes():
                 content = pack([(key * field.is_table, row) for _, key, row in writes])
                 yield field.stored_name, sha256(content).hexdigest()[:8]
 
 
-def _shape(node: Node, own: Shape | None = None) -> Shape:
+def _shape(converter: Converter, own: Shape | None = None) -> Shape:
     """Return the shape of a converter, in which the fields of records have their constraints."""
-    shape = own or node.shape()
+    shape = own or converter.shape()
     if shape.back:
         return shape
     fields: dict[str, Part] = {}
-    if isinstance(node, Record):
-        for slot in node.slots:
+    if isinstance(converter, Record):
+        for slot in converter.slots:
             part = shape.fields[slot.stored_name]
-            inner, found = _shape(slot.node, part.shape), constraints.of_field(node.cls, slot.name)
+            inner, found = (
+                _shape(slot.converter, part.shape),
+                constraints.of_field(converter.cls, slot.name),
+            )
             fields[slot.stored_name] = Constrained(
                 inner, part.optional, part.default, part.names, constraints=found
             )
-    return replace(shape, items=tuple(map(_shape, node.items, shape.items)), fields=fields)
+    return replace(shape, items=tuple(map(_shape, converter.items, shape.items)), fields=fields)
 
 
 def _field(field: Field) -> Part:
-    shape, hint = _shape(field.node), field.types[-1]
+    shape, hint = _shape(field.converter), field.types[-1]
     if field.is_table:
         shape, hint = Shape("table", (field.key_shape, shape)), GenericAlias(dict, field.types)
     return Constrained(shape, names=(field.name,), constraints=constraints.of_annotation(hint))
@@ -131,11 +134,11 @@ def _index(definition: Definition, writer: _Writer) -> Index:
 def _method(operation: Operation, writer: _Writer) -> Method:
     arguments = {
         name: Constrained(
-            _shape(node),
+            _shape(converter),
             name not in operation.required,
             constraints=constraints.of_annotation(operation.hints[name]),
         )
-        for name, node in operation.arguments.items()
+        for name, converter in operation.arguments.items()
     }
     return Method(
         "command" if operation.is_command else "query",
@@ -171,18 +174,18 @@ def _queues(kind: Any, workers: Sequence[Worker], writer: _Writer) -> dict[str, 
     enqueued: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
     handled: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
     for queue, cls in enqueued_by(kind):
-        with suppress(Misfit):
-            if (shape := _shape(node_of(cls, renamed))).kind == "record":
+        with suppress(ValueTypeError):
+            if (shape := _shape(converter_of(cls, renamed))).kind == "record":
                 enqueued[queue][shape.tag] = shape
     for dispatcher in (it for worker in workers for it in worker._dispatchers()):
         queue = dispatcher.queue
         for tag, hint in dispatcher.hints().items():
-            shape = _shape(node_of(hint, renamed))
+            shape = _shape(converter_of(hint, renamed))
             handled[queue][tag and shape.tag] = shape
         for tag in enqueued[queue].keys() - handled[queue].keys():
             with suppress(LookupError):
                 hint = dispatcher.hint_for(all_names(tag, renamed))
-                handled[queue][tag] = _shape(node_of(hint, renamed))
+                handled[queue][tag] = _shape(converter_of(hint, renamed))
 
     def written(shapes: Mapping[str, Shape]) -> dict[str, str]:
         return {tag: writer.type(shapes[tag]) for tag in sorted(shapes)}

@@ -13,7 +13,7 @@ from typing import Final, Literal, TypeVar
 from msgspec import Struct
 
 from raft.objects.durable.migrations.due_migrations import held_fields
-from raft.objects.release.changes import Change, Changes, listed
+from raft.objects.release.changes import Changes, CodeChange, listed
 from raft.objects.release.conditions import (
     EARLIER_JOBS,
     ROLLED_BACK,
@@ -93,7 +93,7 @@ def _before_nodes(party: str, order: list[str]) -> bool:
 
 
 def _finding(
-    change: Change, order: list[str], changes: Changes, accepted: Collection[str]
+    change: CodeChange, order: list[str], changes: Changes, accepted: Collection[str]
 ) -> Finding:
     sentences, breaks = [*change.sentences], change.breaks
     if change.fails_older:

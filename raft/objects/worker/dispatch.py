@@ -11,8 +11,8 @@ from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 from raft.coordination import Coordination, Item
 from raft.errors import BadConfiguration, cause_of
 from raft.objects.durable.queues.job_values import JobFacts, JobType
+from raft.objects.durable.values.converters import TAG, is_wrapper
 from raft.objects.durable.values.job_names import all_names
-from raft.objects.durable.values.nodes import TAG, is_wrapper
 from raft.objects.worker.handlers import Handler
 
 _cached_type = lru_cache(256)(JobType)

@@ -17,7 +17,7 @@ MemberCheck = Callable[[Status, MemberStatus], Iterator[Problem]]
 
 
 @frozen
-class Kind:
+class ProblemKind:
     """A kind of problem.
 
     Attributes:
@@ -40,13 +40,13 @@ class Kind:
         return {**fields, "title": self.title.format(id=id), "effect": effect, "remedy": steps}
 
 
-DECLARED: Final[list[Kind]] = []
+DECLARED: Final[list[ProblemKind]] = []
 CHECKS: Final[list[Check]] = []
 
 
-def declare(name: str, level: Level, rank: int, title: str) -> Kind:
-    """Return a new `Kind`, and add it to `DECLARED`."""
-    DECLARED.append(Kind(name, level, rank, title))
+def declare(name: str, level: Level, rank: int, title: str) -> ProblemKind:
+    """Return a new `ProblemKind`, and add it to `DECLARED`."""
+    DECLARED.append(ProblemKind(name, level, rank, title))
     return DECLARED[-1]
 
 

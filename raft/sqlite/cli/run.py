@@ -12,7 +12,7 @@ import click
 
 from raft.cli.cluster_options import Cluster, cluster_options, consistency_options
 from raft.cli.json_output import finite_float, to_json, value_from_json
-from raft.cli.kv import Context
+from raft.cli.kv import KeyValueTarget
 from raft.cli.tables import say
 from raft.cli.write_read import text_of
 from raft.errors import CommandError
@@ -79,7 +79,7 @@ def run(
             f"put an option before the value {untyped[0][:60]!r}: --value if it is JSON, such as "
             "null or a string in double quotes, and otherwise --text or --number"
         )
-    context = Context(cluster, as_json)
+    context = KeyValueTarget(cluster, as_json)
     found, json_output = _statements_of(statement), json_output or as_json
     if not found and not values:
         click.echo("[]" if json_output else "The script has no statement.", err=not json_output)

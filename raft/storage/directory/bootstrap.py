@@ -22,7 +22,7 @@ from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.directory.hints import ADDRESSES, NEW_CLUSTER, STATE_MACHINE, UPGRADES
 from raft.storage.files import Files
 from raft.storage.readonly import ReadOnlyFiles
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.segments import number_of
 
 KNOWN_NAMES: Final = {
@@ -63,7 +63,7 @@ def discard_bootstrap_log(files: Files, directory: str, incarnation: str) -> boo
 
 def _holds_only_bootstrap(files: Files, directory: str, incarnation: str) -> bool:
     owner = int(incarnation, 16)
-    recovery = Recovery(ReadOnlyFiles(files), directory, SEGMENT_SIZE_BYTES, owner)
+    recovery = LogRecovery(ReadOnlyFiles(files), directory, SEGMENT_SIZE_BYTES, owner)
     try:
         recovery.run().close()
     except StorageDamaged:

@@ -37,7 +37,7 @@ from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
 from raft.formats.records import decode
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, read_file, replace_file
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import LogWriter
 
 PENDING_NAME: Final = "survivor.pending"
@@ -50,7 +50,7 @@ _BODY: Final = struct.Struct("<QQQI")
 
 
 @frozen
-class Pending:
+class PendingRecovery:
     """A pending recovery: the new identity file, and the records to append from index `start`."""
 
     incarnation: int
@@ -60,7 +60,7 @@ class Pending:
     records: bytes
 
 
-def encode_pending(pending: Pending) -> bytes:
+def encode_pending(pending: PendingRecovery) -> bytes:
     """Return the content of the file `survivor.pending`."""
     body = _BODY.pack(pending.incarnation, pending.term, pending.start, len(pending.identity))
     body += pending.identity + pending.records
@@ -68,7 +68,7 @@ def encode_pending(pending: Pending) -> bytes:
     return versioned + crc32(body, crc32(versioned)).to_bytes(4, "little") + body
 
 
-def decode_pending(content: bytes, path: str) -> Pending:
+def decode_pending(content: bytes, path: str) -> PendingRecovery:
     """Decode the content of the file `survivor.pending`.
 
     Raises:
@@ -88,7 +88,9 @@ def decode_pending(content: bytes, path: str) -> Pending:
         raise _damaged(path)
     incarnation, term, start, length = _BODY.unpack_from(body)
     identity_end = _BODY.size + length
-    return Pending(incarnation, term, start, body[_BODY.size : identity_end], body[identity_end:])
+    return PendingRecovery(
+        incarnation, term, start, body[_BODY.size : identity_end], body[identity_end:]
+    )
 
 
 def _damaged(path: str) -> StorageDamaged:
@@ -100,7 +102,7 @@ def _damaged(path: str) -> StorageDamaged:
     )
 
 
-def begin(files: Files, directory: str, pending: Pending) -> None:
+def begin(files: Files, directory: str, pending: PendingRecovery) -> None:
     """Durably write `survivor.pending`, which commits the directory to the recovered cluster.
 
     This cannot be undone. `finish` then changes the log and the identity. Blocks.
@@ -130,7 +132,7 @@ def finish(files: Files, directory: str) -> bool:
     # The directory entry may be visible but not yet durable, so fsync before continuing.
     files.sync_directory(directory)
     pending = decode_pending(content, path)
-    writer = Recovery(files, directory, SEGMENT_SIZE_BYTES, pending.incarnation).run()
+    writer = LogRecovery(files, directory, SEGMENT_SIZE_BYTES, pending.incarnation).run()
     try:
         _append(writer, pending)
     finally:
@@ -141,7 +143,7 @@ def finish(files: Files, directory: str) -> bool:
     return True
 
 
-def _append(writer: LogWriter, pending: Pending) -> None:
+def _append(writer: LogWriter, pending: PendingRecovery) -> None:
     """Append the records in a single frame, unless an earlier attempt has done so."""
     end = pending.start + sum(1 for _ in decode(pending.records))
     next_index = writer.segment_index.next_index

@@ -46,7 +46,7 @@ from raft.errors import BadConfiguration, StorageDamaged
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, read_file, replace_file
 from raft.storage.remedy import REPLACE_NODE
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import MarkSave
 
 _log = Logger(namespace="raft.storage")
@@ -245,7 +245,7 @@ def _write(
     files: Files, directory: str, repair: Repair, incarnation: int, segment_size_bytes: int
 ) -> None:
     """Write the term, vote and snapshot mark into the remaining log, unless it has them."""
-    writer = Recovery(files, directory, segment_size_bytes, incarnation).run()
+    writer = LogRecovery(files, directory, segment_size_bytes, incarnation).run()
     try:
         next_index, mark = writer.segment_index.next_index, writer.segment_index.mark
         writer.write([(1, repair.hard_state, None, next_index, next_index, b"")])

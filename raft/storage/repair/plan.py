@@ -29,7 +29,7 @@ from raft.storage.repair.execution import DONE, FETCHING, MOVING, Repair, begin,
 from raft.storage.repair.salvage import Salvaged, salvage
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.log import WriteAheadLog
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 
 _log = Logger(namespace="raft.storage")
 
@@ -195,7 +195,7 @@ class _DryRun:
         owner = int(self.incarnation, 16) if self.incarnation else 0
         files = ReadOnlyFiles(self.files)
         try:
-            Recovery(files, self.directory, self.segment_size_bytes, owner).run().close()
+            LogRecovery(files, self.directory, self.segment_size_bytes, owner).run().close()
         except RaftError as error:
             raise _unrepairable(self.directory, found, str(error)) from error
 

@@ -24,7 +24,7 @@ _unpack_header = struct.Struct("<IIQ16xB").unpack_from
 
 
 @define(eq=False)
-class Cursor:
+class ReadPosition:
     """A read position in a segment: the offset after a record, and the end of its frame."""
 
     segment: Segment
@@ -64,7 +64,7 @@ class EntryReader:
 
     files: Files
     segment_index: SegmentIndex
-    _cursors: dict[int, Cursor] = field(factory=dict)
+    _cursors: dict[int, ReadPosition] = field(factory=dict)
     """The positions at which recent reads stopped, by next index, so that a read can resume."""
     _open: list[Segment] = field(factory=list)
     """Older segments whose files are open, least recently used first."""
@@ -137,7 +137,7 @@ class EntryReader:
             or cursor.segment is not span.segment
             or not span.offset <= cursor.offset <= span.stop
         ):
-            cursor = Cursor(span.segment, span.offset, span.offset)
+            cursor = ReadPosition(span.segment, span.offset, span.offset)
         try:
             return self._walk(window, cursor, index, end, limit_bytes, chunks, size_bytes)
         except EOFError as error:
@@ -177,7 +177,7 @@ class EntryReader:
     def _walk(
         self,
         window: _Window,
-        cursor: Cursor,
+        cursor: ReadPosition,
         index: int,
         end: int,
         limit_bytes: int,
@@ -210,7 +210,7 @@ class EntryReader:
             offset += size
         if len(self._cursors) >= MOST_CURSORS:
             self._cursors.pop(next(iter(self._cursors)))
-        self._cursors[index] = Cursor(cursor.segment, offset, frame_end)
+        self._cursors[index] = ReadPosition(cursor.segment, offset, frame_end)
         return index, size_bytes
 
     def _enter_frame(self, window: _Window, segment: Segment, offset: int) -> tuple[int, int]:

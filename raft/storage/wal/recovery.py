@@ -102,7 +102,7 @@ class ReplayedEntries:
 
 
 @define(eq=False)
-class Recovery:
+class LogRecovery:
     """Replays the segments of a directory into a `SegmentIndex`, and creates the `LogWriter`."""
 
     files: Files

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from raft.aio import AsyncClient
 from raft.blocking import BlockingClient
 from raft.client import RaftClient
-from raft.client.recording import Recording
+from raft.client.recording import HistoryWriter
 
 
 class RotatingClient:
@@ -39,7 +39,7 @@ class RotatingClient:
         self._asyncio = AsyncClient(addresses, **options)
         self._thread = ThreadPoolExecutor(1, "raft chaos client")
         self._loop = asyncio.Runner()
-        self._recording = None if record is None else Recording(record)
+        self._recording = None if record is None else HistoryWriter(record)
         self._clients = cycle((self._twisted, self._blocking, self._asyncio))
 
     def write(self, command: object, timeout: float) -> Deferred[Any]:

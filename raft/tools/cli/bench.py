@@ -21,7 +21,7 @@ from raft.tools.bench.plan import Plan, Running, Task
 from raft.tools.bench.plot import svg
 from raft.tools.bench.runner import measured
 from raft.tools.bench.workloads import WORKLOADS, Workload, chosen
-from raft.tools.cli.bench_report import Report
+from raft.tools.cli.bench_report import ResultPrinter
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
@@ -210,7 +210,7 @@ def bench(
         click.echo(f"raft: keys begin with {running.prefix}, and are deleted at the end", err=True)
     plan = Plan(running=running, **options)
     run_directory = Path(tempfile.mkdtemp(prefix="raft-bench-", dir=_made(directory)))
-    report = Report(as_json)
+    report = ResultPrinter(as_json)
     try:
         measure(workloads, plan, run_directory, report)
         if plot is not None:
@@ -268,7 +268,9 @@ def _made(directory: Path | None) -> Path | None:
     return None
 
 
-def measure(workloads: Sequence[Workload], plan: Plan, run_directory: Path, report: Report) -> None:
+def measure(
+    workloads: Sequence[Workload], plan: Plan, run_directory: Path, report: ResultPrinter
+) -> None:
     """Measure `workloads` in sequence, each on a new cluster unless the plan names a running one.
 
     Raises:

@@ -18,7 +18,7 @@ RATES = ("ops_per_second", "ops_per_second_least", "ops_per_second_most")
 LATENCIES = ("p50_ms", "p99_ms", "p999_ms", "max_ms")
 
 
-class Report:
+class ResultPrinter:
     """Prints benchmark results: JSON as each workload finishes, or tables at the end."""
 
     def __init__(self, as_json: bool) -> None:

@@ -34,7 +34,7 @@ Otherwise a full window would be refilled with ever smaller boxes.
 """
 
 
-class Verdict(NamedTuple):
+class Decision(NamedTuple):
     """What becomes of a command after an attempt has failed.
 
     Attributes:
@@ -48,18 +48,18 @@ class Verdict(NamedTuple):
     has_ended: bool = False
 
 
-def verdict(error: BaseException, in_doubt: bool) -> Verdict:
+def verdict(error: BaseException, in_doubt: bool) -> Decision:
     """Judge an attempt that got `error`. If `in_doubt`, an earlier one may be in the log."""
     what = meaning(error)
     if what is Meaning.ENDED:
         # Only this session could have recognized an earlier attempt.
-        return Verdict(outcome(error, True) if in_doubt else None, in_doubt, True)
+        return Decision(outcome(error, True) if in_doubt else None, in_doubt, True)
     if what is not Meaning.FINAL:
-        return Verdict(None, in_doubt or what is Meaning.DOUBT)
+        return Decision(None, in_doubt or what is Meaning.DOUBT)
     # These come from the state machine or the session table, so they hold for every attempt.
     if isinstance(error, CommandError | CommandFailed | StaleSequence | ResultDropped):
-        return Verdict(error, in_doubt)
-    return Verdict(outcome(error, in_doubt), in_doubt)
+        return Decision(error, in_doubt)
+    return Decision(outcome(error, in_doubt), in_doubt)
 
 
 def is_partial(has_results: bool, error: BaseException | None) -> bool:

@@ -44,7 +44,7 @@ from raft.replica.schemas import switch_payload
 from raft.replica.snapshot_format import Header, wrap
 from raft.storage import snapshots
 from raft.storage.directory.data_directory import DataDirectory
-from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import MarkSave
 
 ALONE = Configuration((Member("n1"),))
@@ -150,7 +150,7 @@ def files_of(snapshot, log, replica, home):
     """Return the files of a data directory and a backup."""
     directory = DataDirectory.open(str(home / "n1"), "n1", "test")
     place, owner = (directory.files, directory.path), int(directory.identity.incarnation, 16)
-    writer = Recovery(*place, 1 << 15, owner).run()
+    writer = LogRecovery(*place, 1 << 15, owner).run()
     writer.write([(1, HardState(replica.last_applied_term), None, 1, 1, b"")])
     if snapshot:
         meta, content = snapshot

@@ -14,9 +14,9 @@ from pydantic import PydanticUserError
 
 from raft.errors import BadConfiguration, CommandError
 from raft.internal_interfaces import SwitchFailed
-from raft.objects.durable.values.annotations import node_of
-from raft.objects.durable.values.nodes import READING, Dumping, pack, unpack
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.annotations import converter_of
+from raft.objects.durable.values.converters import READING, Dumping, pack, unpack
+from raft.objects.durable.values.shapes import ValueTypeError
 from tests.objects.durable.former_programs import EDITS, ENUMS, PLACES, TYPES, WRAPPERS, Program
 from tests.objects.durable.releases import Release, module_of
 from tests.objects.durable.test_migrations import migrating
@@ -90,7 +90,7 @@ def check(programs, record_property, least_share=1 / 2):
 @cache
 def node_for(hint):
     module = module_of(Program(hint, hint).source([], is_new=False))
-    return node_of(eval(hint, vars(module)), {}), module
+    return converter_of(eval(hint, vars(module)), {}), module
 
 
 def can_read(old, new):
@@ -99,7 +99,7 @@ def can_read(old, new):
     stored = unpack(pack(node.dump(eval(TYPES[old][0], vars(module)), Dumping(), None)))
     try:
         node_for(new)[0].load(stored, READING)
-    except Misfit:
+    except ValueTypeError:
         return False
     return True
 

@@ -6,7 +6,7 @@ from raft.errors import BadCommand, CommandError
 from raft.objects import BlockingProxy
 from raft.objects.durable.machine import DurableMachine
 from raft.objects.durable.values import carried_fields
-from raft.objects.durable.values.nodes import report_once
+from raft.objects.durable.values.converters import report_once
 from raft.testing import InProcessCluster
 from tests.objects.durable.releases import Release, advised, refusal, with_keywords
 from tests.objects.durable.test_migrations import migrating

@@ -11,7 +11,7 @@ from twisted.internet.defer import succeed
 from raft.errors import BadBackup, BadConfiguration, CommandError, CommandFailed, Refused, Timeout
 from raft.internal_interfaces import SwitchFailed
 from raft.objects import BlockingProxy, Durable, Refusal, Table, command, query
-from raft.objects.durable.values.nodes import report_once
+from raft.objects.durable.values.converters import report_once
 from raft.objects.node.extension import DurableExtension
 from raft.testing import InProcessCluster
 from tests.node.deployment import Deployment

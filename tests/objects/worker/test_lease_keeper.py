@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from raft.objects.cli.lease_keeper import Report
+from raft.objects.cli.lease_keeper import LeaseReport
 from tests.contract.callers import until
 from tests.objects.worker.test_programs import Program
 
@@ -30,7 +30,7 @@ def handle(job: BlockingItem[str]):
     ("thread_count", "age_seconds", "expected"), [(1, 1, False), (3, 29, True), (3, 31, False)]
 )
 def test_a_report_counts_for_one_lease_per_thread(thread_count, age_seconds, expected):
-    assert Report(7, thread_count, 100).needs_renewal(10, 100 + age_seconds) == expected
+    assert LeaseReport(7, thread_count, 100).needs_renewal(10, 100 + age_seconds) == expected
 
 
 @pytest.mark.deep

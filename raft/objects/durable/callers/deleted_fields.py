@@ -28,7 +28,7 @@ from raft.objects.durable.callers.tracing import (
 )
 from raft.objects.durable.methods.description import Gap, path_of
 from raft.objects.durable.values import marks
-from raft.objects.durable.values.nodes import pack, report_once, unpack
+from raft.objects.durable.values.converters import pack, report_once, unpack
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unknown_fields import UnknownFields
 
@@ -50,7 +50,7 @@ class DeletedFields:
 
     def write(self, argument: Argument, stored: Stored) -> None:
         """Give the caller's values to the stored form of an argument, or of its copy."""
-        for name in filter(stored.node.foreign.__contains__, argument.gap.only_caller):
+        for name in filter(stored.converter.foreign.__contains__, argument.gap.only_caller):
             if marks.READ + name not in argument.plain and self._keeps(argument, stored, name):
                 continue
             # A command may copy only those fields of a model that are set.
@@ -58,21 +58,21 @@ class DeletedFields:
                 continue
             if content := _given(argument, name):
                 stored.plain[name] = unpack(content)
-            elif stored.node.foreign[name].optional:
+            elif stored.converter.foreign[name].optional:
                 stored.plain.pop(name, None)
 
     def _keeps(self, argument: Argument, stored: Stored, name: str) -> bool:
         """Return whether the former value stays, for an argument that was not loaded with it."""
-        node = stored.node
-        access = self._accesses.get((node.cls, name))
+        converter = stored.converter
+        access = self._accesses.get((converter.cls, name))
         if stored.old is None or access is Access.REPLACED:
             return False
-        former = value_in(node, stored.old, name)
+        former = value_in(converter, stored.old, name)
         if former == comparable(_given(argument, name)):
             return False
-        path = path_of(node, name)
+        path = path_of(converter, name)
         if _has_default(argument, name):
-            is_informed = knows(argument, name) and (node.cls, name) not in _sent_defaults
+            is_informed = knows(argument, name) and (converter.cls, name) not in _sent_defaults
             if is_informed and access is Access.STORED:
                 return False
             report_once(
@@ -81,7 +81,7 @@ class DeletedFields:
                 "the caller, or reset it in the object that the caller has loaded"
             )
             return True
-        if not knows(argument, name) and former != value_in(node, {}, name):
+        if not knows(argument, name) and former != value_in(converter, {}, name):
             self.refusal = (
                 f"this call would overwrite {path}, which this release lacks, and whose value the "
                 "caller may not have received; deploy the same release on the nodes and the caller"
@@ -95,11 +95,11 @@ class DeletedFields:
         """
         by_class = defaultdict(list)
         for each in arguments:
-            if any((each.node.cls, name) in self._accesses for name in each.gap.only_caller):
-                by_class[each.node.cls].append(each)
+            if any((each.converter.cls, name) in self._accesses for name in each.gap.only_caller):
+                by_class[each.converter.cls].append(each)
         count = len(self.copies)
         for cls, (argument, *others) in by_class.items():
-            found = [each for each in new if each.node.cls is cls]
+            found = [each for each in new if each.converter.cls is cls]
             is_open = not others and argument.number not in self.copies.values()
             if is_open and len(found) == 1 and _is_copy(found[0], argument):
                 self.copies[found[0].address] = argument.number
@@ -119,10 +119,14 @@ class DeletedFields:
 
         @cache
         def known(cls: type, name: str) -> set[bytes]:
-            return {value_in(node, plain, name) for node, plain in former() if node.cls is cls}
+            return {
+                value_in(converter, plain, name)
+                for converter, plain in former()
+                if converter.cls is cls
+            }
 
         for argument, name in ((it, at) for it in arguments for at in it.gap.only_caller):
-            access = self._accesses.get((argument.node.cls, name), Access.STORED)
+            access = self._accesses.get((argument.converter.cls, name), Access.STORED)
             is_default = _has_default(argument, name)
             if access is Access.STORED or (
                 is_default if access is Access.NEWER else targets is None
@@ -137,10 +141,10 @@ class DeletedFields:
             changes = (_changes(each, name, access, argument.gap) for each in places)
             is_kept = is_default or (
                 access in (Access.NEWER, Access.MIGRATED)
-                and value in known(argument.node.cls, name)
+                and value in known(argument.converter.cls, name)
             )
             if any(changes) or not is_kept:
-                raise CommandError(BAD_ARGUMENT, _no_field(argument.node, name, access))
+                raise CommandError(BAD_ARGUMENT, _no_field(argument.converter, name, access))
         if self.refusal:
             raise CommandError(BAD_ARGUMENT, self.refusal)
 
@@ -152,15 +156,20 @@ def knows(argument: Argument, name: str) -> bool:
 
 def _changes(stored: Stored, name: str, access: Access, gap: Gap) -> bool:
     """Return whether a write may be meant to change the field of the record that it replaces."""
-    node = stored.node
+    converter = stored.converter
     if (old := stored.old) is None:
         return False
-    if name in node.foreign and value_in(node, old, name) != value_in(node, stored.plain, name):
+    if name in converter.foreign and value_in(converter, old, name) != value_in(
+        converter, stored.plain, name
+    ):
         return True
     # The value has moved. Only new fields that all have their defaults show that it is the default.
     return access is Access.REPLACED and (
         not gap.only_node
-        or any(value_in(node, old, each) != value_in(node, {}, each) for each in gap.only_node)
+        or any(
+            value_in(converter, old, each) != value_in(converter, {}, each)
+            for each in gap.only_node
+        )
     )
 
 
@@ -187,18 +196,18 @@ def _as_stored(plain: Any) -> Any:
 
 def _is_copy(stored: Stored, argument: Argument) -> bool:
     """Return false if a record has kept a former value in place of the argument's."""
-    node = stored.node
+    converter = stored.converter
     return stored.old is None or not any(
-        value_in(node, stored.old, name) == value_in(node, stored.plain, name)
-        for _, name, _, _ in node.slots
+        value_in(converter, stored.old, name) == value_in(converter, stored.plain, name)
+        for _, name, _, _ in converter.slots
         if name in argument.plain
         and type(argument.plain[name]) not in (dict, list)
         and argument.plain[name] != stored.plain.get(name)
     )
 
 
-def _no_field(node: Record, name: str, access: Access) -> str:
-    text = f"{node.cls.__name__} has no field {name[:100]}"
+def _no_field(converter: Record, name: str, access: Access) -> str:
+    text = f"{converter.cls.__name__} has no field {name[:100]}"
     if access is Access.NEWER:
         return f"{text} in this release; deploy the nodes, or roll this caller back"
     return f"{text} since a migration; deploy this caller"
@@ -227,23 +236,25 @@ class Answer(UnknownFields):
         """See `FieldKeeper`."""
         return self._sources.get(id(record), (None, None))[1]
 
-    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+    def complete(self, converter: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """See `FieldKeeper`."""
-        for name in self._gaps[node].only_node if node in self.hidden else ():
-            if name in plain and pack(plain[name]) == self.hidden[node][name]:
+        for name in self._gaps[converter].only_node if converter in self.hidden else ():
+            if name in plain and pack(plain[name]) == self.hidden[converter][name]:
                 del plain[name]
         source = self._sources.get(id(record))
-        for name, default in self._gaps[node].only_caller.items() if node in self._gaps else ():
-            access = self._accesses.get((node.cls, name))
+        for name, default in (
+            self._gaps[converter].only_caller.items() if converter in self._gaps else ()
+        ):
+            access = self._accesses.get((converter.cls, name))
             if access is Access.REPLACED:
-                self.refusal = _no_field(node, name, access)
+                self.refusal = _no_field(converter, name, access)
             elif source is None or access in (None, Access.ERASED):
                 if access is Access.STORED:
-                    _sent_defaults.add((node.cls, name))
+                    _sent_defaults.add((converter.cls, name))
                 report_once(
-                    f"A caller gets the default of {path_of(node, name)}, because this release "
-                    "lacks that field, and the result is no stored record that has it; deploy the "
-                    "same release on the nodes and the caller"
+                    f"A caller gets the default of {path_of(converter, name)}, because this "
+                    "release lacks that field, and the result is no stored record that has it; "
+                    "deploy the same release on the nodes and the caller"
                 )
             else:
                 content = content_in(*source, name)

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 from raft.objects.durable.callers.tracing import Stored, dumping_with, maps_in
 from raft.objects.durable.values.containers import ARRAYS
-from raft.objects.durable.values.nodes import READING, VALUE, is_wrapper
+from raft.objects.durable.values.converters import READING, VALUE, is_wrapper
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 from raft.objects.durable.values.unknown_fields import UnknownFields
 
 _IS_RECORD: Final[Any] = object()
@@ -41,20 +41,20 @@ class Hiding(UnknownFields):
         super().__init__()
         self._names = names
 
-    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+    def complete(self, converter: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """See `FieldKeeper`."""
-        for name in self._names.get(node.cls, ()):
+        for name in self._names.get(converter.cls, ()):
             plain.pop(name, None)
 
 
 def likeness_of(stored: Stored, lacked: Mapping[type, list[str]]) -> Likeness:
     """Compare a record with its `old` map, apart from the `lacked` fields of each class."""
-    node, how = stored.node, dumping_with(_Comparing(lacked))
+    converter, how = stored.converter, dumping_with(_Comparing(lacked))
     how.has_marks = False
     # A command may replace a record that this release cannot read.
-    with suppress(Misfit):
-        both = stored.record, node.load(stored.old, READING)
-        new, old = (_uniform(node.dump(each, how, None)) for each in both)
+    with suppress(ValueTypeError):
+        both = stored.record, converter.load(stored.old, READING)
+        new, old = (_uniform(converter.dump(each, how, None)) for each in both)
         if new == old:
             return Likeness.EQUAL
         if _extends(new, old):
@@ -65,9 +65,9 @@ def likeness_of(stored: Stored, lacked: Mapping[type, list[str]]) -> Likeness:
 class _Comparing(Hiding):
     """Tells records from dicts, and keeps their decimals, since equal ones differ as text."""
 
-    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
-        super().complete(node, record, plain, old)
-        for name, at, _, _ in node.slots:
+    def complete(self, converter: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+        super().complete(converter, record, plain, old)
+        for name, at, _, _ in converter.slots:
             if at in plain:
                 value = record[name] if isinstance(record, dict) else getattr(record, name)
                 plain[at] = _with_decimals(value, plain[at])

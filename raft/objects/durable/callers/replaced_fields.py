@@ -14,7 +14,7 @@ from raft.objects.durable.schema.evolution import recorded_in
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import TYPES, Write
 from raft.objects.durable.values import pack
-from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record
 
 REPLACED: Final = "$replaced"
@@ -53,12 +53,18 @@ class ReplacedFields:
         fields, mentioned = migrated_fields(self._served, version - 1, version)
         retired = [each.partition(".") for each in kind._retired]
         found = set()
-        for node in (it for each in fields for it in nodes_in(each.node) if isinstance(it, Record)):
-            classes = node.head().classes
-            lacked = [{at, *it.names} for at, it in node.foreign.items() if at not in node.newer]
+        for converter in (
+            it for each in fields for it in converters_in(each.converter) if isinstance(it, Record)
+        ):
+            classes = converter.head().classes
+            lacked = [
+                {at, *it.names} for at, it in converter.foreign.items() if at not in converter.newer
+            ]
             # The converter of a field whose type changes knows no recorded fields.
             lacked += [{name} for cls, _, name in retired if cls in classes]
-            found |= {f"{node.tag}.{at}" for names in lacked if names & mentioned for at in names}
+            found |= {
+                f"{converter.tag}.{at}" for names in lacked if names & mentioned for at in names
+            }
         return found
 
     def record(self, paths: set[str]) -> list[Write]:

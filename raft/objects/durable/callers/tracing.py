@@ -10,16 +10,16 @@ from typing import Any, NamedTuple
 from raft.errors import CommandError
 from raft.objects.durable.methods.description import Gap
 from raft.objects.durable.rows.fields import Field
-from raft.objects.durable.values.marks import without_marks
-from raft.objects.durable.values.nodes import (
+from raft.objects.durable.values.converters import (
     VALUE,
+    Converter,
     Dumping,
     Loading,
-    Node,
     is_wrapper,
     pack,
     unpack,
 )
+from raft.objects.durable.values.marks import without_marks
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unknown_fields import Origin, UnknownFields
 
@@ -31,7 +31,7 @@ class Argument(NamedTuple):
     """A record in the arguments. In all runs, `number` is its position among their maps."""
 
     number: int
-    node: Record
+    converter: Record
     gap: Gap
     record: Any
     plain: dict[str, Any]
@@ -47,7 +47,7 @@ class Stored(NamedTuple):
     """
 
     address: Address
-    node: Record
+    converter: Record
     record: Any
     plain: dict[str, Any]
     old: dict[str, Any] | None
@@ -83,7 +83,7 @@ class FormerRow:
         tracer.origins = origins
         tracer.begin_encoding()
         tracer.begin_row(self.field, self.content, self.plain)
-        self.field.node.dump(value, dumping_with(tracer), self.plain)
+        self.field.converter.dump(value, dumping_with(tracer), self.plain)
         return tracer.stored
 
 
@@ -116,22 +116,24 @@ class Tracer(UnknownFields):
         super().begin_row(field, content, old)
         self._row = FormerRow(field, content, old)
 
-    def _item(self, node: Node, value: object, how: Dumping, displaced: object, old: Any) -> Any:
+    def _item(
+        self, converter: Converter, value: object, how: Dumping, displaced: object, old: Any
+    ) -> Any:
         before = self._former_item
         self._former_item = displaced
         try:
-            return super()._item(node, value, how, displaced, old)
+            return super()._item(converter, value, how, displaced, old)
         finally:
             self._former_item = before
 
-    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+    def complete(self, converter: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """See `FieldKeeper`."""
-        super().complete(node, record, plain, old)
+        super().complete(converter, record, plain, old)
         if self._is_encoding:
-            place = node, self._row.content
+            place = converter, self._row.content
             self._counts[place] += 1
             address = *place, self._counts[place]
-            self.add(Stored(address, node, record, plain, old, self._row, self._former_item))
+            self.add(Stored(address, converter, record, plain, old, self._row, self._former_item))
 
     def add(self, stored: Stored) -> None:
         """Take a record whose plain form can still be changed."""
@@ -141,7 +143,7 @@ class Tracer(UnknownFields):
 class _FormerTracer(Tracer):
     """Gives no item of a list an `old`."""
 
-    def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
+    def _equal_items(self, converter: Converter, values: Any, old: list[Any]) -> dict[int, Any]:
         return {}
 
 
@@ -163,9 +165,9 @@ def dumping_with(keeper: UnknownFields) -> Dumping:
     return how
 
 
-def content_in(node: Record, plain: dict[str, Any], name: str) -> bytes:
+def content_in(converter: Record, plain: dict[str, Any], name: str) -> bytes:
     """Return the encoded value of a field in a stored map, or nothing if it has none."""
-    return pack(plain[name]) if name in plain else node.first_defaults.get(name, b"")
+    return pack(plain[name]) if name in plain else converter.first_defaults.get(name, b"")
 
 
 def comparable(content: bytes) -> bytes:
@@ -173,9 +175,9 @@ def comparable(content: bytes) -> bytes:
     return pack(without_marks(unpack(content))[0]) if b"$" in content else content
 
 
-def value_in(node: Record, plain: dict[str, Any], name: str) -> bytes:
+def value_in(converter: Record, plain: dict[str, Any], name: str) -> bytes:
     """Return the `comparable` value of a field in a stored map."""
-    return comparable(content_in(node, plain, name))
+    return comparable(content_in(converter, plain, name))
 
 
 def maps_in(plain: Any) -> Iterator[dict[str, Any]]:

@@ -23,7 +23,7 @@ from raft.objects.durable.state.index_entries import (
     split,
 )
 from raft.objects.durable.values import keys
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 from raft.objects.table import MISSING, SortedRows
 
 STEP_VALUES: Final = 1000
@@ -58,7 +58,7 @@ def refusal_for(definition: Definition, entry: bytes, is_deleted: bool) -> Broke
 def _key(field: Field, content: bytes) -> Any:
     """Decode a key, which may have a newer release's enum member, or too few or many parts."""
     for decode in field.key_of, keys.decode:
-        with suppress(Misfit, TypeError, ValueError):
+        with suppress(ValueTypeError, TypeError, ValueError):
             return decode(content)
     return None
 

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Any, Final, get_args
 
 from raft.objects.durable.rows.fields import Field
-from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.annotations import converter_of
+from raft.objects.durable.values.converters import Converter, Loading
 from raft.objects.durable.values.json_forms import spelled_out, to_json
-from raft.objects.durable.values.nodes import Loading, Node
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 from raft.objects.methods import Refusal
 
 _READING: Final = Loading(is_json=True)
@@ -49,20 +49,20 @@ def with_json_keys(error: BrokenReference, kind: Any, fields: list[Field]) -> Br
 
 def with_typed_keys(error: BrokenReference, kind: Any, fields: list[Field]) -> BrokenReference:
     """Undo `with_json_keys`, as far as the caller's class knows the types."""
-    return _converted(error, kind, fields, lambda node, plain: node.load(plain, _READING))
+    return _converted(error, kind, fields, lambda converter, plain: converter.load(plain, _READING))
 
 
 def _converted(
-    error: BrokenReference, kind: Any, fields: list[Field], convert: Callable[[Node, Any], Any]
+    error: BrokenReference, kind: Any, fields: list[Field], convert: Callable[[Converter, Any], Any]
 ) -> BrokenReference:
     key, target_key = error.key, error.target_key
     index = inspect.getattr_static(kind, error.index, None)
     for field in fields:
         if field.is_table and field.name == getattr(index, "_table", None):
             # The index may be of another release, and its function may return what is no key.
-            with suppress(Misfit):
-                key = convert(field.key_node, key)
-            with suppress(Misfit):
+            with suppress(ValueTypeError):
+                key = convert(field.key_converter, key)
+            with suppress(ValueTypeError):
                 hint = (*get_args(getattr(index, "__orig_class__", None)), Any)[0]
-                target_key = convert(node_of(hint, kind._renamed), target_key)
+                target_key = convert(converter_of(hint, kind._renamed), target_key)
     return BrokenReference(error.index, key, target_key, error.is_deleted)

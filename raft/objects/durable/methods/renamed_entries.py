@@ -11,7 +11,7 @@ from raft.objects.base import renamed_in_bases
 from raft.objects.durable.methods.plan import Plan
 from raft.objects.durable.rows.declaration import annotated_names
 from raft.objects.durable.values.job_names import all_names
-from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.models import converters_in
 
 _log = Logger()
 
@@ -22,9 +22,17 @@ def warn_of_ineffective_entries(plan: Plan) -> None:
     if not renamed:
         return
     fields = {each.name for each in plan.fields}
-    nodes = [each.node for each in plan.fields]
-    nodes += (it for op in plan.operations.values() for it in (op.result, *op.arguments.values()))
-    used = {base for at in nodes for it in nodes_in(at) for c in it.classes for base in c.__mro__}
+    converters = [each.converter for each in plan.fields]
+    converters += (
+        it for op in plan.operations.values() for it in (op.result, *op.arguments.values())
+    )
+    used = {
+        base
+        for at in converters
+        for it in converters_in(at)
+        for c in it.classes
+        for base in c.__mro__
+    }
     # A name in the middle of a chain no longer exists.
     intermediate = {each.rpartition(".")[2] for each in renamed.values()}
     for entry in renamed:

@@ -25,7 +25,7 @@ import attrs
 
 from raft.errors import CommandError
 from raft.objects.durable.migrations.former_rows import is_record, stored_value
-from raft.objects.durable.values.nodes import FormerValue
+from raft.objects.durable.values.converters import FormerValue
 from raft.objects.durable.values.pydantic_support import changes_values, validates_fields
 from raft.objects.durable.values.record_classes import record_class
 

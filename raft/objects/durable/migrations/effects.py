@@ -12,7 +12,7 @@ from raft.objects.durable.schema.evolution import recorded_in
 from raft.objects.durable.schema.plain_json import json_of
 from raft.objects.durable.state.store import FIELDS, TYPES, Store, Write
 from raft.objects.durable.values import keys, unpack
-from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unions import Union
 from raft.objects.interfaces import ChangedField, RowSample
@@ -45,7 +45,7 @@ class Effects:
             if before is MISSING:
                 self._choose(f"New in {field.name}", field, key)
                 continue
-            for path in _changed_paths(field.node, field.name, unpack(before), unpack(row)):
+            for path in _changed_paths(field.converter, field.name, unpack(before), unpack(row)):
                 counts[path] += 1
                 if counts[path] <= SAMPLES:
                     self._choose(f"Changes of {path}", field, key)
@@ -75,19 +75,22 @@ class Effects:
         return found
 
 
-def _changed_paths(node: Node, path: str, old: Any, new: Any) -> set[str]:
+def _changed_paths(converter: Converter, path: str, old: Any, new: Any) -> set[str]:
     """Return where two plain values at `path` differ, such as "orders.lines.price"."""
-    if isinstance(node, Union) and len(own := [it for it in node.items if it.kind != "None"]) == 1:
-        node = own[0]
+    if (
+        isinstance(converter, Union)
+        and len(own := [it for it in converter.items if it.kind != "None"]) == 1
+    ):
+        converter = own[0]
     found: set[str] = set()
-    if type(old) is type(new) is dict and isinstance(node, Record):
-        for name, at, inner, _ in node.slots:
+    if type(old) is type(new) is dict and isinstance(converter, Record):
+        for name, at, inner, _ in converter.slots:
             if old.get(at) != new.get(at):
                 found |= _changed_paths(inner, f"{path}.{name}", old.get(at), new.get(at))
-    elif type(old) is type(new) is list and node.kind == "list" and len(old) == len(new):
+    elif type(old) is type(new) is list and converter.kind == "list" and len(old) == len(new):
         for before, after in zip(old, new, strict=True):
             if before != after:
-                found |= _changed_paths(node.items[0], path, before, after)
+                found |= _changed_paths(converter.items[0], path, before, after)
     else:
         found.add(path)
     return found

@@ -24,9 +24,9 @@ from raft.objects.durable.migrations.former_values import refuse
 from raft.objects.durable.migrations.present_code import PresentCode
 from raft.objects.durable.reader.look_ups import searched_keys
 from raft.objects.durable.schema.styles import ENUM_BASES, choice_of, style_of
-from raft.objects.durable.values.nodes import READING, Dumping, FormerValue, Node
+from raft.objects.durable.values.converters import READING, Converter, Dumping, FormerValue
 from raft.objects.durable.values.scalars import Choice
-from raft.objects.durable.values.shapes import Misfit, Shape
+from raft.objects.durable.values.shapes import Shape, ValueTypeError
 from raft.objects.table import MISSING
 
 _DATA_TYPES: Final = (str, int, float)
@@ -115,7 +115,7 @@ class FormerEnum:
             return self.own[names[0]]
         if not (names or is_flag):
             # Another release has stored it, such as this one with `keep_serving`.
-            with suppress(Misfit):
+            with suppress(ValueTypeError):
                 return self._choice.load(plain, READING) if self._choice else plain
             return plain
         found = FormerMember(self, self.cls(plain))
@@ -177,19 +177,21 @@ class FormerMember(FormerValue):
         self._raft_enum, self._raft_real = former, real
         self._raft_hash: int | None = None
 
-    def _raft_plain(self, node: Node) -> Any:
+    def _raft_plain(self, converter: Converter) -> Any:
         real = self._raft_real
-        for each in node.items if node.kind == "union" else (node,):
+        for each in converter.items if converter.kind == "union" else (converter,):
             if isinstance(each, Choice) and (cls := each.enum_class) is not None:
                 own = [*cls.__members__.values(), *self._raft_enum._same_flags(cls, self)]
                 for member in own:
                     if self._raft_enum.meant_by(member) is real:
-                        return node.dump(member, Dumping(), None)
-                raise Misfit(f"{cls.__name__} has no member {real.name}", "give one of its members")
+                        return converter.dump(member, Dumping(), None)
+                raise ValueTypeError(
+                    f"{cls.__name__} has no member {real.name}", "give one of its members"
+                )
         if not isinstance(real, _DATA_TYPES):
-            problem = f"expected {node.head()}, got a former {type(real).__name__}"
-            raise Misfit(problem, self._raft_enum.remedy)
-        return node.dump(self._raft_real.value, Dumping(), None)
+            problem = f"expected {converter.head()}, got a former {type(real).__name__}"
+            raise ValueTypeError(problem, self._raft_enum.remedy)
+        return converter.dump(self._raft_real.value, Dumping(), None)
 
     def _raft_key(self, shape: Shape) -> Any:
         if not shape.members:

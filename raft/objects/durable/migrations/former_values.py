@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NoReturn
 
 from raft.errors import CommandError
-from raft.objects.durable.values.nodes import FormerValue, Node
+from raft.objects.durable.values.converters import Converter, FormerValue
 
 MUTATORS: Final = """append appendleft extend extendleft insert remove pop popleft popitem clear
     sort reverse rotate add discard update subtract setdefault move_to_end difference_update
@@ -87,11 +87,11 @@ def mapping_of(name: str, pairs: Iterable[tuple[Any, Any]]) -> Any:
 class Unhashed(FormerValue):
     """A former set or dict whose keys refuse to be hashed, so that a look-up compares them all."""
 
-    def __init__(self, pairs: list[tuple[Any, Any]], store: Callable[[Node], Any]) -> None:
+    def __init__(self, pairs: list[tuple[Any, Any]], store: Callable[[Converter], Any]) -> None:
         self._pairs, self._store = pairs, store
 
-    def _raft_plain(self, node: Node) -> Any:
-        return self._store(node)
+    def _raft_plain(self, converter: Converter) -> Any:
+        return self._store(converter)
 
     def __iter__(self) -> Iterator[Any]:
         return self.keys()

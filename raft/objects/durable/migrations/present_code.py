@@ -18,32 +18,32 @@ from raft.objects.durable.reader.names import (
     tests_identity,
 )
 from raft.objects.durable.serving.served import Served
-from raft.objects.durable.values.annotations import node_of
-from raft.objects.durable.values.models import nodes_in
-from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.annotations import converter_of
+from raft.objects.durable.values.converters import Converter
+from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.durable.values.scalars import Choice
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 
 
 class PresentCode:
     """This release, for one migration.
 
     Attributes:
-        nodes: the converters within its fields and within the arguments of its commands.
+        converters: the converters within its fields and within the arguments of its commands.
         records: those of records, by the first names of their classes.
     """
 
     def __init__(self, served: Served, function: Any) -> None:
         self._served, self._function = served, function
         arguments = (it for each in served.operations for it in each.arguments.values())
-        roots: Iterable[Node] = (
+        roots: Iterable[Converter] = (
             *arguments,
-            *(each.key_node for each in served.fields if each.is_table),
-            *(each.node for each in served.fields),
+            *(each.key_converter for each in served.fields if each.is_table),
+            *(each.converter for each in served.fields),
         )
-        self.nodes = [it for each in roots for it in nodes_in(each)]
-        self.records = {it.tag: it for it in self.nodes if isinstance(it, Record)}
+        self.converters = [it for each in roots for it in converters_in(each)]
+        self.records = {it.tag: it for it in self.converters if isinstance(it, Record)}
 
     @cached_property
     def reachable(self) -> Reachable:
@@ -56,9 +56,9 @@ class PresentCode:
             return self.records[name]
         for each in self.reachable.values:
             if issubclass(type(each), type) and name_of(each) == name:
-                with suppress(Misfit):
-                    if isinstance(node := node_of(each, {}), Record):
-                        return node
+                with suppress(ValueTypeError):
+                    if isinstance(converter := converter_of(each, {}), Record):
+                        return converter
         return None
 
     def names(self, cls: type) -> bool:
@@ -72,7 +72,7 @@ class PresentCode:
         own = [*getattr(inspect.unwrap(self._function), "__globals__", {}).values()]
         imported = [it for each in own if type(each) is ModuleType for it in [*vars(each).values()]]
         found = {it.__name__: it for it in imported + own if issubclass(type(it), EnumType)}
-        choices = (it for it in self.nodes if isinstance(it, Choice) and it.enum_class)
+        choices = (it for it in self.converters if isinstance(it, Choice) and it.enum_class)
         return found | {it.head().name or it.enum_class.__name__: it.enum_class for it in choices}
 
     @cached_property

@@ -9,8 +9,8 @@ import warnings
 from typing import Any, Final
 
 from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.values.converters import report_once
 from raft.objects.durable.values.in_place import Images
-from raft.objects.durable.values.nodes import report_once
 
 WATCHED_ROWS: Final = 100
 """So many rows of each field are watched in one query, so that a test of a scan stays quick."""

@@ -13,16 +13,16 @@ from raft.codec.encoding import encode_msgpack_into, small_buffer
 from raft.errors import CommandError
 from raft.objects.durable.state.store import FIELDS, Write
 from raft.objects.durable.values import bounds, check, keys, unpack
-from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.annotations import converter_of
 from raft.objects.durable.values.columns import ColumnReader, Names, column_reader_for
+from raft.objects.durable.values.converters import READING, Converter, Dump, Dumping, Loading
 from raft.objects.durable.values.generated_reader import UNFIT, reader_for
 from raft.objects.durable.values.generated_writer import writer_for
 from raft.objects.durable.values.marks import EXTRAS
 from raft.objects.durable.values.models import models_in
-from raft.objects.durable.values.nodes import READING, Dump, Dumping, Loading, Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.scalars import Choice
-from raft.objects.durable.values.shapes import Misfit, Release, Shape, fingerprint
+from raft.objects.durable.values.shapes import Release, Shape, ValueTypeError, fingerprint
 from raft.objects.table import MISSING, SortedRows
 
 _log = Logger()
@@ -36,7 +36,9 @@ MOST_COLUMN_READERS: Final = 64
 
 def bad_value(place: str, error: Exception) -> CommandError:
     """Return the error for a value that cannot be stored or sent. Only txraft's texts are shown."""
-    text = error.at(place) if isinstance(error, Misfit) else f"{place}: {type(error).__name__}"
+    text = (
+        error.at(place) if isinstance(error, ValueTypeError) else f"{place}: {type(error).__name__}"
+    )
     return CommandError("bad-value", text)
 
 
@@ -45,7 +47,7 @@ class Field:
 
     Attributes:
         types: the annotations of a table's keys and rows, or the one of any other field.
-        node: the converter of its rows, and `key_node` that of a table's keys.
+        converter: the converter of its rows, and `key_converter` that of a table's keys.
         place: how a message names one of its rows.
         problem: why this code cannot read what is stored, or an empty string.
         initial: its rows in a new cluster, which count until it `is_recorded`.
@@ -66,6 +68,7 @@ class Field:
         "_is_reported",
         "_recorded_rows",
         "_typed_key",
+        "converter",
         "encode_key",
         "has_models",
         "has_private",
@@ -76,12 +79,11 @@ class Field:
         "is_table",
         "is_tracked",
         "key",
-        "key_node",
+        "key_converter",
         "key_shape",
         "lacks_fields",
         "last",
         "name",
-        "node",
         "place",
         "problem",
         "reading",
@@ -95,31 +97,33 @@ class Field:
     def __init__(
         self, name: str, stored_name: str, types: tuple[Any, ...], renamed: Mapping[str, str]
     ) -> None:
-        """Raise `Misfit` if values of these types cannot be stored."""
+        """Raise `ValueTypeError` if values of these types cannot be stored."""
         self.name, self.stored_name, self.types = name, stored_name, types
-        self.is_table, self.node = len(types) == 2, node_of(types[-1], renamed)
+        self.is_table, self.converter = len(types) == 2, converter_of(types[-1], renamed)
         self.table = stored_name if self.is_table else FIELDS
         self.key = b"" if self.is_table else stored_name.encode()
         self.place = f"{name}[...]" if self.is_table else name
-        self.shape = self._recorded_rows = self.node.shape()
+        self.shape = self._recorded_rows = self.converter.shape()
         if self.is_table:
-            self.key_node = node_of(types[0], renamed)
-            self.key_shape = _key_shape(self.key_node)
+            self.key_converter = converter_of(types[0], renamed)
+            self.key_shape = _key_shape(self.key_converter)
             self.shape = Shape("table", (self.key_shape, self.shape))
             self.encode_key = keys.encoder(self.key_shape)
             self.has_times = bounds.has_times(self.key_shape)
-            self._typed_key = _key_converter(self.key_node)
-            is_tuple = self.key_node.kind == "tuple" and "dump" not in vars(self.key_node)
-            self._exact_parts = [each.exact for each in self.key_node.items] if is_tuple else None
+            self._typed_key = _key_converter(self.key_converter)
+            is_tuple = self.key_converter.kind == "tuple" and "dump" not in vars(self.key_converter)
+            self._exact_parts = (
+                [each.exact for each in self.key_converter.items] if is_tuple else None
+            )
         self.problem, self.initial, self.is_recorded = "", SortedRows(), True
-        self.is_tracked, self.lacks_fields = self.node.is_mutable, False
+        self.is_tracked, self.lacks_fields = self.converter.is_mutable, False
         self.last: tuple[bytes | None, Any] = None, None
         self._decode_fast: Callable[[bytes], Any] = self._decode_first
         self._column_readers: dict[Names, ColumnReader | None] = {}
         self._has_other_decoder = False
         self._dump: Dump = self._dump_first
         self._is_reported = False
-        self.has_models = bool(models := models_in(self.node))
+        self.has_models = bool(models := models_in(self.converter))
         self.has_private = any(each.model.private_names for each in models)
         self.is_new = False
         self.reading = ""
@@ -127,13 +131,13 @@ class Field:
 
     def learn(self, recorded: Shape, release: Release) -> None:
         """Prepare to read all that the `recorded` shape of this field covers."""
-        node = self.node
+        converter = self.converter
         self._recorded_rows = recorded.items[1] if self.is_table else recorded
         self._column_readers = {}
-        node.learn(self._recorded_rows, release)
+        converter.learn(self._recorded_rows, release)
         self.reading = fingerprint(recorded.as_read_by(self.shape))
         self.lacks_fields, self.last = release.lacks_fields, (None, None)
-        self.is_tracked = node.is_mutable or release.lacks_fields
+        self.is_tracked = converter.is_mutable or release.lacks_fields
         self._decode_fast = self._decode_first
 
     def check_usable(self) -> None:
@@ -143,38 +147,38 @@ class Field:
             raise CommandError("stored-types", self.problem)
 
     def begin_with(self, value: Any) -> None:
-        """Take the field's default; raise `Misfit` if it cannot be stored."""
+        """Take the field's default; raise `ValueTypeError` if it cannot be stored."""
         if self.is_table and not isinstance(value, Mapping):
-            raise Misfit(f"expected a Table, got {type(value).__name__}")
+            raise ValueTypeError(f"expected a Table, got {type(value).__name__}")
         for key, row in value.items() if self.is_table else [(None, value)]:
             at = self.checked_key(key) if self.is_table else self.key
-            self.initial.exchange(at, check.encoded(self.node, row))
+            self.initial.exchange(at, check.encoded(self.converter, row))
 
     def initial_writes(self) -> list[Write]:
         """Return the writes that store the field's default."""
         return [(self.table, key, row) for key, row in self.initial.forwards(MISSING)]
 
     def checked_key(self, key: Any) -> bytes:
-        """Return the bytes of a key that comes back equal, or raise `Misfit`."""
+        """Return the bytes of a key that comes back equal, or raise `ValueTypeError`."""
         content, kind = self.encode_key(key), type(key)
-        if kind is self.key_node.exact and (kind is not int or key.bit_length() < 64):
+        if kind is self.key_converter.exact and (kind is not int or key.bit_length() < 64):
             return content
         if kind is tuple and [*map(type, key)] == self._exact_parts:
             check.packed(key)
             return content
-        check.packed(self.key_node.dump(key, how := Dumping(), None))
+        check.packed(self.key_converter.dump(key, how := Dumping(), None))
         if not how.is_doubtful:
             return content
         try:
             found = self.key_of(content)
         except (LookupError, OverflowError, ValueError):
-            raise Misfit(f"it is no valid key like {self.key_shape}") from None
+            raise ValueTypeError(f"it is no valid key like {self.key_shape}") from None
         check.compare(key, found)
-        check.encoded(self.key_node, key)
+        check.encoded(self.key_converter, key)
         return content
 
     def key_of(self, content: bytes, how: Loading = READING) -> Any:
-        """Return a key as the class annotates it; raise `Misfit` for an unknown member."""
+        """Return a key as the class annotates it; raise `ValueTypeError` for an unknown member."""
         key = keys.decode(content)
         return key if self._typed_key is None else self._typed_key(key, how)
 
@@ -182,32 +186,32 @@ class Field:
         """Return a key for the application; raise `CommandError` for an unknown member."""
         try:
             return self.key_of(content)
-        except Misfit as error:
+        except ValueTypeError as error:
             raise self.unreadable(error) from None
 
     def comparable(self, bound: bytes, has_prefix: Callable[[bytes], bool]) -> bytes:
         """See `bounds.comparable`. This raises `CommandError`."""
         try:
             return bounds.comparable(bound, has_prefix)
-        except Misfit as error:
+        except ValueTypeError as error:
             raise bad_value(f"a range of {self.name}", error) from None
 
     def _dump_first(self, value: Any, how: Dumping, old: Any) -> Any:
-        self._dump = writer_for(self.node)
+        self._dump = writer_for(self.converter)
         return self._dump(value, how, old)
 
     def encode(self, value: Any, how: Dumping) -> bytes:
         """Do what `check.content_of` does, for a row that keeps no unknown fields."""
         try:
-            plain = value if type(value) is self.node.exact else self._dump(value, how, None)
+            plain = value if type(value) is self.converter.exact else self._dump(value, how, None)
             # This is `pack`, without the cost of its call.
             encode_msgpack_into(plain, buffer := small_buffer())
             return b"" + buffer
         except (RecursionError, *ENCODE_ERRORS):
-            return check.content_of(self.node, value, how)
+            return check.content_of(self.converter, value, how)
 
     def _decode_first(self, content: bytes) -> Any:
-        self._decode_fast = reader_for(self.node)
+        self._decode_fast = reader_for(self.converter)
         return self._decode_fast(content)
 
     @contextmanager
@@ -227,7 +231,7 @@ class Field:
         if names not in (readers := self._column_readers):
             if len(readers) >= MOST_COLUMN_READERS:
                 readers.clear()
-            readers[names] = column_reader_for(self.node, self._recorded_rows, names)
+            readers[names] = column_reader_for(self.converter, self._recorded_rows, names)
         return readers[names]
 
     def decode(self, content: bytes) -> Any:
@@ -240,22 +244,22 @@ class Field:
     def load(self, plain: Any, how: Loading) -> Any:
         """Return a new object for the plain form of a stored row, or raise `CommandError`."""
         try:
-            return plain if type(plain) is self.node.exact else self.node.load(plain, how)
-        except Misfit as error:
+            return plain if type(plain) is self.converter.exact else self.converter.load(plain, how)
+        except ValueTypeError as error:
             raise self.unreadable(error) from None
 
-    def unreadable(self, error: Misfit) -> CommandError:
+    def unreadable(self, error: ValueTypeError) -> CommandError:
         """Return the error for a stored key or row that this code does not know."""
         text = f"{error.at(self.place)}. A newer release has stored this row; run that release"
-        if any(each.allows_extras or EXTRAS in each.foreign for each in models_in(self.node)):
+        if any(each.allows_extras or EXTRAS in each.foreign for each in models_in(self.converter)):
             text += ". Or it was stored as an extra field; then widen the type of the new field"
         return CommandError("unreadable-row", text)
 
     def check_size(self, size_bytes: int) -> None:
-        """Report a row above `LARGE_ROW_BYTES` once; raise `Misfit` if it is too large."""
+        """Report a row above `LARGE_ROW_BYTES` once; raise `ValueTypeError` if it is too large."""
         remedy = "keep a large collection in a Table, with a row for each item"
         if size_bytes > ROW_BYTES:
-            raise Misfit(f"a row has at most {ROW_BYTES >> 20} MiB", remedy)
+            raise ValueTypeError(f"a row has at most {ROW_BYTES >> 20} MiB", remedy)
         if not self._is_reported:
             self._is_reported = True
             _log.warn(
@@ -268,32 +272,38 @@ class Field:
             )
 
 
-def key_parts(node: Node) -> list[Node] | None:
+def key_parts(converter: Converter) -> list[Converter] | None:
     """Return the converters of the parts of a key that is a tuple of a fixed length, or None."""
-    if isinstance(node, Record) and node.described.style == "tuple" and not node.is_recursive:
-        return [each.node for each in node.slots]
-    return [*node.items] if node.kind == "tuple" else None
+    if (
+        isinstance(converter, Record)
+        and converter.described.style == "tuple"
+        and not converter.is_recursive
+    ):
+        return [each.converter for each in converter.slots]
+    return [*converter.items] if converter.kind == "tuple" else None
 
 
-def _key_shape(node: Node) -> Shape:
-    if (parts := key_parts(node)) is not None:
-        names = [each.stored_name for each in node.slots] if isinstance(node, Record) else []
+def _key_shape(converter: Converter) -> Shape:
+    if (parts := key_parts(converter)) is not None:
+        names = (
+            [each.stored_name for each in converter.slots] if isinstance(converter, Record) else []
+        )
         positions = {name: at for at, name in enumerate(names)}
         return Shape("tuple", tuple(map(_key_shape, parts)), members=positions)
-    if node.kind == "list" and node.classes[0] is tuple:
-        return Shape("list", (_key_shape(node.items[0]),))
-    return Shape("mutable list") if node.kind == "list" else node.head()
+    if converter.kind == "list" and converter.classes[0] is tuple:
+        return Shape("list", (_key_shape(converter.items[0]),))
+    return Shape("mutable list") if converter.kind == "list" else converter.head()
 
 
-def _key_converter(node: Node) -> Callable[[Any, Loading], Any] | None:
+def _key_converter(converter: Converter) -> Callable[[Any, Loading], Any] | None:
     """Return a function that restores the enums and NamedTuples of a decoded key, if it has any."""
-    if isinstance(node, Choice):
-        return node.load
-    parts = key_parts(node)
-    inner = [_key_converter(each) for each in (node.items if parts is None else parts)]
-    if not any(inner) and not isinstance(node, Record):
+    if isinstance(converter, Choice):
+        return converter.load
+    parts = key_parts(converter)
+    inner = [_key_converter(each) for each in (converter.items if parts is None else parts)]
+    if not any(inner) and not isinstance(converter, Record):
         return None
-    cls = node.cls if isinstance(node, Record) else tuple
+    cls = converter.cls if isinstance(converter, Record) else tuple
 
     def convert(key: tuple[Any, ...], how: Loading) -> Any:
         pairs = zip(inner * len(key) if parts is None else inner, key, strict=True)

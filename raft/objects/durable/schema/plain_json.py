@@ -9,9 +9,9 @@ from attrs import frozen
 
 from raft.objects.durable.schema.plain_rows import Around, definition_of, owner_of
 from raft.objects.durable.values import unpack
+from raft.objects.durable.values.converters import TAG, VALUE, Anything, is_wrapper
 from raft.objects.durable.values.json_forms import spelled_out, to_json
 from raft.objects.durable.values.marks import extras_in
-from raft.objects.durable.values.nodes import TAG, VALUE, Anything, is_wrapper
 from raft.objects.durable.values.shapes import Shape
 
 

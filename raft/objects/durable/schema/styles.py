@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from raft.objects.durable.rows.fields import Field, key_parts
 from raft.objects.durable.values.containers import Dict, Items
-from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.durable.values.scalars import Adapted, Choice, Spelled, Zone
 from raft.objects.durable.values.shapes import Shape, Style
@@ -33,22 +33,24 @@ _LIBRARIES: Final = ("attr", "builtins", "collections", "enum", "pydantic", "sql
 def styled_field(field: Field) -> Shape:
     """Return the shape of a field with its styles."""
     if not field.is_table:
-        return styled(field.shape, field.node)
-    return Shape("table", tuple(map(styled, field.shape.items, (field.key_node, field.node))))
+        return styled(field.shape, field.converter)
+    return Shape(
+        "table", tuple(map(styled, field.shape.items, (field.key_converter, field.converter)))
+    )
 
 
-def styled(shape: Shape, node: Node) -> Shape:
-    """Add the styles to the shape of `node`, or to its shape as a key."""
+def styled(shape: Shape, converter: Converter) -> Shape:
+    """Add the styles to the shape of `converter`, or to its shape as a key."""
     if shape.back:
         return shape
-    if isinstance(node, Choice) and (cls := node.enum_class) is not None:
+    if isinstance(converter, Choice) and (cls := converter.enum_class) is not None:
         # A Literal of members has no members in its own shape.
         shape = replace(shape, members=choice_of(cls).head().members)
-    slots = node.slots if isinstance(node, Record) and shape.fields else ()
-    parts = ((it.stored_name, shape.fields[it.stored_name], it.node) for it in slots)
+    slots = converter.slots if isinstance(converter, Record) and shape.fields else ()
+    parts = ((it.stored_name, shape.fields[it.stored_name], it.converter) for it in slots)
     fields = {at: replace(part, shape=styled(part.shape, inner)) for at, part, inner in parts}
-    items = tuple(map(styled, shape.items, key_parts(node) or node.items))
-    return replace(shape, items=items, fields=fields, style=style_of(node))
+    items = tuple(map(styled, shape.items, key_parts(converter) or converter.items))
+    return replace(shape, items=items, fields=fields, style=style_of(converter))
 
 
 def choice_of(cls: Any) -> Choice:
@@ -56,22 +58,28 @@ def choice_of(cls: Any) -> Choice:
     return Choice([*cls.__members__.values()], cls, cls.__name__)
 
 
-def style_of(node: Node) -> Style | None:
+def style_of(converter: Converter) -> Style | None:
     """Return the style of a converter's values, or None if their kind says all."""
-    if isinstance(node, Record):
-        names = tuple(each.name for each in node.slots)
-        is_ordered = node.cls.__lt__ is not vars(object)["__lt__"]
-        if node.described.style == "struct":
-            is_ordered = node.cls.__struct_config__.order
-        is_custom = _defines(node.cls, *_OPERATORS) or not _compares_fields(node.cls)
-        return Style(node.described.style, name_of(node.cls), names, is_ordered, is_custom)
-    if isinstance(node, Choice) and (cls := node.enum_class) is not None:
+    if isinstance(converter, Record):
+        names = tuple(each.name for each in converter.slots)
+        is_ordered = converter.cls.__lt__ is not vars(object)["__lt__"]
+        if converter.described.style == "struct":
+            is_ordered = converter.cls.__struct_config__.order
+        is_custom = _defines(converter.cls, *_OPERATORS) or not _compares_fields(converter.cls)
+        return Style(
+            converter.described.style, name_of(converter.cls), names, is_ordered, is_custom
+        )
+    if isinstance(converter, Choice) and (cls := converter.enum_class) is not None:
         base = next(name for name, each in ENUM_BASES.items() if issubclass(cls, each))
         is_custom = _defines(cls, *_OPERATORS, "str", "repr", "format")
-        return Style("by name" if node.is_by_name else base, cls.__name__, is_custom=is_custom)
-    if isinstance(node, Items | Dict):
-        return Style(node.cls.__name__)
-    return Style(node.classes[0].__module__) if type(node) in (Adapted, Spelled, Zone) else None
+        return Style("by name" if converter.is_by_name else base, cls.__name__, is_custom=is_custom)
+    if isinstance(converter, Items | Dict):
+        return Style(converter.cls.__name__)
+    return (
+        Style(converter.classes[0].__module__)
+        if type(converter) in (Adapted, Spelled, Zone)
+        else None
+    )
 
 
 @lru_cache(4096)

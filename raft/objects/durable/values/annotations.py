@@ -17,9 +17,9 @@ from zoneinfo import ZoneInfo
 from msgspec import Meta, UnsetType
 
 from raft.objects.durable.values.containers import Deque, Dict, Fixed, Items, Set
+from raft.objects.durable.values.converters import Anything, Converter
 from raft.objects.durable.values.hints import Member, hint_of, members_of, qualifiers_of
 from raft.objects.durable.values.models import ModelRecord
-from raft.objects.durable.values.nodes import Anything, Node
 from raft.objects.durable.values.pydantic_support import (
     Adapter,
     is_own_type,
@@ -40,7 +40,7 @@ from raft.objects.durable.values.scalars import (
     constrain,
     restrict,
 )
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 from raft.objects.durable.values.unions import Union
 from raft.objects.table import Table
 
@@ -69,12 +69,14 @@ _MAPPINGS: Final[dict[Any, type]] = {
 }
 
 
-def node_of(hint: Any, renamed: Mapping[str, str], is_argument: bool = False) -> Node:
-    """Return the converter for an annotation; raise `Misfit` if its values cannot be stored."""
+def converter_of(hint: Any, renamed: Mapping[str, str], is_argument: bool = False) -> Converter:
+    """Return the converter for an annotation; raise `ValueTypeError` if there is none."""
     try:
-        return _Compiler(renamed, is_argument).node(hint)
+        return _Compiler(renamed, is_argument).converter(hint)
     except RecursionError:
-        raise Misfit("its type expands without end", "give it a simpler annotation") from None
+        raise ValueTypeError(
+            "its type expands without end", "give it a simpler annotation"
+        ) from None
 
 
 def is_storable_class(cls: Any) -> bool:
@@ -104,7 +106,7 @@ class _Compiler:
         self._records: list[tuple[Any, Record]] = []
         self._unions: list[tuple[list[Any], Union]] = []
 
-    def node(self, hint: Any) -> Node:
+    def converter(self, hint: Any) -> Converter:
         members = _joined([each for each in members_of(hint) if each.hint is not UnsetType])
         hints = [each.hint for each in members]
         if any(each in (Any, object) for each in hints):
@@ -123,48 +125,48 @@ class _Compiler:
         self._unions.pop()
         return union if len(members) > 1 or union.is_recursive else union.items[0]
 
-    def _member(self, member: Member) -> Node:
-        node = self._single(member.hint)
+    def _member(self, member: Member) -> Converter:
+        converter = self._single(member.hint)
         if member.hint is NoneType:
-            return node
+            return converter
         if limits := [each for each in member.limits if isinstance(each, Meta)]:
-            restrict(node, limits)
+            restrict(converter, limits)
         constraints = [each for each in member.limits if not isinstance(each, Meta)]
-        is_scalar = isinstance(node, Native | Text)
+        is_scalar = isinstance(converter, Native | Text)
         is_constrained = constraints or (is_scalar and is_own_type(member.hint))
         if is_constrained and self._is_argument and not self._is_within_pydantic():
             # Without pydantic, or for a constraint that does not suit the type, it is only a note.
             with suppress(Exception):
-                constrain(node, Adapter(member.hint if is_scalar else Any, *constraints))
-        return node
+                constrain(converter, Adapter(member.hint if is_scalar else Any, *constraints))
+        return converter
 
-    def _single(self, hint: Any) -> Node:
+    def _single(self, hint: Any) -> Converter:
         origin, given = get_origin(hint) or hint, get_args(hint)
         if hint is typing.Self and self._records:
             return self._single(self._records[-1][0])
         if origin is Literal:
             return Choice(given)
         if _is_fixed(hint):
-            return Fixed(map(self.node, given))
+            return Fixed(map(self.converter, given))
         if isinstance(origin, type):
             return self._of_class(hint, origin, given)
         raise _unsupported(hint)
 
-    def _of_class(self, hint: Any, cls: type, given: tuple[Any, ...]) -> Node:
+    def _of_class(self, hint: Any, cls: type, given: tuple[Any, ...]) -> Converter:
         is_pydantic = is_own_type(cls)
         cls = stored_class(cls)
         if is_pydantic and cls is object:
-            return self.node(Any)
+            return self.converter(Any)
         if cls in NATIVE or cls in TEXTS:
             return Native(cls) if cls in NATIVE else Text(cls)
         if cls is ZoneInfo:
             return Zone()
         if cls in _COLLECTIONS:
             kind, concrete = _COLLECTIONS[cls]
-            return kind(concrete, self.node(given[0] if given else Any))
+            return kind(concrete, self.converter(given[0] if given else Any))
         if cls in _MAPPINGS:
             key, item = _key_and_item(hint)
-            return Dict(_MAPPINGS[cls], self.node(key), self.node(item))
+            return Dict(_MAPPINGS[cls], self.converter(key), self.converter(item))
         if issubclass(cls, enum.Enum):
             return Choice([*cls.__members__.values()], cls, first_name(cls.__name__, self._renamed))
         if (described := record_class(cls)) is not None:
@@ -187,7 +189,9 @@ class _Compiler:
         self._record_count += 1
         if self._record_count > MOST_RECORDS:
             remedy = "annotate the largest part as a dict or a str, and convert it yourself"
-            raise Misfit(f"its classes contain each other in over {MOST_RECORDS:,} ways", remedy)
+            raise ValueTypeError(
+                f"its classes contain each other in over {MOST_RECORDS:,} ways", remedy
+            )
         tag = first_name(name_of(cls), self._renamed)
         model = described.model
         parts = cls, described, tag, len(self._records)
@@ -198,12 +202,12 @@ class _Compiler:
         for name in names:
             try:
                 inner = hint_of(hint, name) if model is None else model.annotation_of(name)
-                node = self.node(inner)
-            except Misfit as error:
+                converter = self.converter(inner)
+            except ValueTypeError as error:
                 raise error.within(f".{name}") from None
             own = described.attributes[name].encoded_name or name
             stored_name = first_name(name, renamed, names) if name in renamed else own
-            slots.append(Slot(name, stored_name, node, _may_be_absent(cls, name, inner)))
+            slots.append(Slot(name, stored_name, converter, _may_be_absent(cls, name, inner)))
         record.fill(slots)
         self._records.pop()
         return record
@@ -288,11 +292,11 @@ def _union_of(hints: Iterable[Any]) -> Any:
     return reduce(or_, (typing.Annotated[each, None] for each in hints))
 
 
-def _unsupported(hint: Any) -> Misfit:
+def _unsupported(hint: Any) -> ValueTypeError:
     origin = get_origin(hint) or hint
     if isinstance(origin, type) and issubclass(origin, Table):
-        return Misfit("only a field of the class itself can be a Table", "use a dict here")
-    return Misfit(
+        return ValueTypeError("only a field of the class itself can be a Table", "use a dict here")
+    return ValueTypeError(
         f"{getattr(origin, '__name__', hint)} cannot be stored",
         "use a number, a string, bytes, a Decimal, a UUID, a date or time, an enum, or a list, "
         "set, tuple, dict or dataclass of these",

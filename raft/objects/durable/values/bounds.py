@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from raft.objects.durable.values import keys
-from raft.objects.durable.values.shapes import Misfit, Shape
+from raft.objects.durable.values.shapes import Shape, ValueTypeError
 
 _encode: Final = keys.encoder(Shape("datetime"))
 _UTC_MIN: Final = datetime.min.replace(tzinfo=UTC)
@@ -30,7 +30,7 @@ def has_times(shape: Shape) -> bool:
 
 
 def comparable(bound: bytes, has_prefix: Callable[[bytes], bool]) -> bytes:
-    """Return the bound to search for, or raise `Misfit` if some key cannot be compared with it.
+    """Return the bound to search for, or raise `ValueTypeError` if it does not suit all keys.
 
     `has_prefix` returns whether a key begins with the given bytes. As in Python, a part of a tuple
     is compared only if all earlier parts are equal. `datetime.min` and `max` suit both kinds.
@@ -55,10 +55,10 @@ def comparable(bound: bytes, has_prefix: Callable[[bytes], bool]) -> bytes:
     return bound
 
 
-def _other_kind(part: bytes) -> Misfit:
+def _other_kind(part: bytes) -> ValueTypeError:
     kind = type(keys.decode(part)).__name__
     own, other = ("with", "without") if part[:1].islower() else ("without", "with")
-    return Misfit(
+    return ValueTypeError(
         f"its bound is a {kind} {own} a time zone, and cannot be compared with a stored {kind} "
         f"{other} one",
         "give both a zone, as datetime.now(UTC) does. The rows without one come first in a scan",

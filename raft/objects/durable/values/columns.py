@@ -14,9 +14,9 @@ from types import MemberDescriptorType, NoneType, WrapperDescriptorType
 from typing import Any, Final
 
 from raft.errors import CommandError
+from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.generated_reader import fields_reader_for
 from raft.objects.durable.values.marks import ENUM_VALUES, EXTRAS
-from raft.objects.durable.values.nodes import Node
 from raft.objects.durable.values.record_classes import record_class
 from raft.objects.durable.values.records import Record, Slot
 from raft.objects.durable.values.shapes import Part, Shape
@@ -31,12 +31,12 @@ _STORAGE: Final = (MemberDescriptorType, type(vars(DecimalTuple)["sign"]))
 _SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes})
 
 
-def check_names(table: str, node: Node, names: Names) -> None:
+def check_names(table: str, converter: Converter, names: Names) -> None:
     """Raise `CommandError` unless each row of a table is a record with these fields."""
-    members = node.items if node.kind == "union" else (node,)
+    members = converter.items if converter.kind == "union" else (converter,)
     for each in members:
         if not isinstance(each, Record):
-            raise _no_records(table, str(node.head()))
+            raise _no_records(table, str(converter.head()))
         _check_fields(table, each.cls, [it.name for it in each.slots], names)
 
 
@@ -76,31 +76,33 @@ def copied_columns_of(row: object, names: Names) -> Columns:
     return tuple([it if type(it) in _SCALARS else deepcopy(it) for it in columns_of(row, names)])
 
 
-def column_reader_for(node: Node, recorded: Shape, names: Names) -> ColumnReader | None:
+def column_reader_for(converter: Converter, recorded: Shape, names: Names) -> ColumnReader | None:
     """Return the fast path for rows that `recorded` covers, if there is one."""
     # A newer release may have put the record into a union, whose rows need their tags read.
-    if not isinstance(node, Record) or recorded.kind != "record" or not _is_plain(node):
+    if not isinstance(converter, Record) or recorded.kind != "record" or not _is_plain(converter):
         return None
-    slots, own = {each.name: each for each in node.slots}, node.shape().fields
+    slots, own = {each.name: each for each in converter.slots}, converter.shape().fields
     # `values()` fails for a row with a value that only a newer release knows, in whichever field.
-    doubtful = [it for it in node.slots if _differs(own[it.stored_name], recorded, it)]
+    doubtful = [it for it in converter.slots if _differs(own[it.stored_name], recorded, it)]
     # With these marks, a field has another value than the one under its name.
-    marks = [ENUM_VALUES] * (node.described.model is not None) + [EXTRAS] * recorded.extras
-    read = fields_reader_for(node, [slots[name] for name in names], doubtful, marks)
+    marks = [ENUM_VALUES] * (converter.described.model is not None) + [EXTRAS] * recorded.extras
+    read = fields_reader_for(converter, [slots[name] for name in names], doubtful, marks)
     return lambda rows: read(b"".join([b"\xdc", len(rows).to_bytes(2), *rows]))
 
 
-def _is_plain(node: Record) -> bool:
+def _is_plain(converter: Record) -> bool:
     """Return whether each attribute of a record that was read is just its stored value."""
-    model, cls = node.described.model, node.cls
+    model, cls = converter.described.model, converter.cls
     # A newer value may be deep within a recursive record, and msgspec refuses odd stored names.
-    if node.is_recursive or not all(each.stored_name.isidentifier() for each in node.slots):
+    if converter.is_recursive or not all(
+        each.stored_name.isidentifier() for each in converter.slots
+    ):
         return False
-    if node.described.style == "dict":
+    if converter.described.style == "dict":
         return True
     if model is not None and model.has_hook:
         return False
-    members = [inspect.getattr_static(cls, each.name, None) for each in node.slots]
+    members = [inspect.getattr_static(cls, each.name, None) for each in converter.slots]
     return isinstance(cls.__getattribute__, WrapperDescriptorType) and not any(
         hasattr(type(each), "__get__") and not isinstance(each, _STORAGE) for each in members
     )

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from raft.objects.durable.values.containers import Items, Set
+from raft.objects.durable.values.converters import READING, Converter
 from raft.objects.durable.values.function_source import (
     MOST_FIELDS,
     MOST_LEVELS,
@@ -26,12 +27,11 @@ from raft.objects.durable.values.function_source import (
 )
 from raft.objects.durable.values.marks import RESERVED_KEYS, UNSET_FIELDS
 from raft.objects.durable.values.models import ModelRecord
-from raft.objects.durable.values.nodes import READING, Node
 from raft.objects.durable.values.records import Record, Slot
 from raft.objects.durable.values.scalars import Native, Text
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 
-UNFIT: Final = (msgspec.ValidationError, Misfit)
+UNFIT: Final = (msgspec.ValidationError, ValueTypeError)
 
 _FLOAT: Final = Annotated[float, msgspec.Meta(gt=-(2**53), lt=2**53)]
 """A larger one may have been stored as an int, whose digits must be kept."""
@@ -46,9 +46,9 @@ class _Step(NamedTuple):
     finish: Finish | None = None
 
 
-def reader_for(node: Node) -> Callable[[bytes], Any]:
-    """Return a function that reads a row as `node.load` does. Make it after `node.learn`."""
-    hint, finish = _step(node, 0)
+def reader_for(converter: Converter) -> Callable[[bytes], Any]:
+    """Return a function that reads a row like `converter.load`. Call `converter.learn` first."""
+    hint, finish = _step(converter, 0)
     decode = msgspec.msgpack.Decoder(hint).decode
     if finish is None:
         return decode
@@ -57,16 +57,16 @@ def reader_for(node: Node) -> Callable[[bytes], Any]:
 
 
 def fields_reader_for(
-    node: Record, wanted: list[Slot], checked: list[Slot], marks: list[str]
+    converter: Record, wanted: list[Slot], checked: list[Slot], marks: list[str]
 ) -> Callable[[bytes], list[tuple[Any, ...]]]:
     """Return a function that reads an array of records, and gives the `wanted` fields of each.
 
     It also reads the `checked` fields, and skips all others. A record with one of `marks` is unfit.
     """
     slots = {each.name: each for each in (*wanted, *checked)}
-    steps = {name: _step(each.node, 1) for name, each in slots.items()}
+    steps = {name: _step(each.converter, 1) for name, each in slots.items()}
     fields: list[Any] = [
-        (f"field{at}", steps[name].hint, _field(node, each, steps[name].hint))
+        (f"field{at}", steps[name].hint, _field(converter, each, steps[name].hint))
         for at, (name, each) in enumerate(slots.items())
     ]
     for at, mark in enumerate(marks):
@@ -84,36 +84,36 @@ def fields_reader_for(
     return source.function(found)
 
 
-def _field(node: Record, slot: Slot, hint: Any) -> Any:
+def _field(converter: Record, slot: Slot, hint: Any) -> Any:
     """Return a field for msgspec, with the value that it has in the rows from before it existed."""
-    if slot.may_be_absent or not (content := node.first_defaults.get(slot.stored_name)):
+    if slot.may_be_absent or not (content := converter.first_defaults.get(slot.stored_name)):
         return msgspec.field(name=slot.stored_name)
     default = partial(msgspec.msgpack.Decoder(hint).decode, content)
     return msgspec.field(name=slot.stored_name, default_factory=default)
 
 
-def _step(node: Node, level: int) -> _Step:
+def _step(converter: Converter, level: int) -> _Step:
     def load(source: FunctionSource, plain: str) -> str:
-        return f"{source.constant(node.load)}({plain}, {source.constant(READING)})"
+        return f"{source.constant(converter.load)}({plain}, {source.constant(READING)})"
 
-    found = _inlined(node, level + 1) if level < MOST_LEVELS else None
+    found = _inlined(converter, level + 1) if level < MOST_LEVELS else None
     return found or _Step(Any, load)
 
 
-def _inlined(node: Node, level: int) -> _Step | None:
-    if isinstance(node, Native | Text) and not node.reserved - {"NoneType"}:
-        return _Step(_FLOAT if node.kind == "float" else node.classes[0])
-    if isinstance(node, Items) and type(node) in (Items, Set):
-        return _of_items(node, level)
-    if isinstance(node, Record):
-        return _of_record(node, level)
-    if node.kind == "union" and not getattr(node, "is_recursive", True):
-        return _of_optional(node, level)
+def _inlined(converter: Converter, level: int) -> _Step | None:
+    if isinstance(converter, Native | Text) and not converter.reserved - {"NoneType"}:
+        return _Step(_FLOAT if converter.kind == "float" else converter.classes[0])
+    if isinstance(converter, Items) and type(converter) in (Items, Set):
+        return _of_items(converter, level)
+    if isinstance(converter, Record):
+        return _of_record(converter, level)
+    if converter.kind == "union" and not getattr(converter, "is_recursive", True):
+        return _of_optional(converter, level)
     return None
 
 
-def _of_items(node: Items, level: int) -> _Step:
-    hint, finish_item = _step(node.items[0], level)
+def _of_items(converter: Items, level: int) -> _Step:
+    hint, finish_item = _step(converter.items[0], level)
 
     def finish(source: FunctionSource, items: str) -> str:
         found = items
@@ -122,15 +122,19 @@ def _of_items(node: Items, level: int) -> _Step:
             item = source.variable()
             with source.block(f"for {item} in {items}"):
                 source.add(f"{found}.append({finish_item(source, item)})")
-        return found if node.cls is list else f"{source.constant(node.cls)}({found})"
+        return found if converter.cls is list else f"{source.constant(converter.cls)}({found})"
 
-    is_finished = finish_item is None and node.cls is list
+    is_finished = finish_item is None and converter.cls is list
     return _Step(list[hint], None if is_finished else finish)  # type: ignore[valid-type]
 
 
-def _of_optional(node: Node, level: int) -> _Step | None:
-    others = [each for each in node.items if each.kind != "None"]
-    if len(node.items) != 2 or len(others) != 1 or (inner := _step(others[0], level)).hint is Any:
+def _of_optional(converter: Converter, level: int) -> _Step | None:
+    others = [each for each in converter.items if each.kind != "None"]
+    if (
+        len(converter.items) != 2
+        or len(others) != 1
+        or (inner := _step(others[0], level)).hint is Any
+    ):
         return None
     if (finish_other := inner.finish) is None:
         return _Step(inner.hint | None)
@@ -144,26 +148,26 @@ def _of_optional(node: Node, level: int) -> _Step | None:
     return _Step(inner.hint | None, finish)
 
 
-def _of_record(node: Record, level: int) -> _Step | None:
+def _of_record(converter: Record, level: int) -> _Step | None:
     """A model's mask depends on the fields of its row, so that must have exactly its own."""
-    is_model = isinstance(node, ModelRecord)
-    names = [name for it in node.slots for name in (it.name, it.stored_name)]
+    is_model = isinstance(converter, ModelRecord)
+    names = [name for it in converter.slots for name in (it.name, it.stored_name)]
     is_odd = any(name.startswith("__") or not name.isidentifier() for name in names)
-    if node.is_recursive or is_odd or any(it.may_be_absent for it in node.slots):
+    if converter.is_recursive or is_odd or any(it.may_be_absent for it in converter.slots):
         return None
     fields: list[Any] = []
     finishes = {}
-    for slot in node.slots:
-        hint, finishes[slot.name] = _step(slot.node, level)
-        field = msgspec.field(name=slot.stored_name) if is_model else _field(node, slot, hint)
+    for slot in converter.slots:
+        hint, finishes[slot.name] = _step(slot.converter, level)
+        field = msgspec.field(name=slot.stored_name) if is_model else _field(converter, slot, hint)
         fields.append((slot.name, hint, field))
-    foreign = [] if is_model else sorted(node.foreign.keys() - RESERVED_KEYS)
+    foreign = [] if is_model else sorted(converter.foreign.keys() - RESERVED_KEYS)
     ignored = {f"_raft_{at}": name for at, name in enumerate(foreign) if name.isidentifier()}
     fields += [(at, Any, msgspec.field(name=name, default=None)) for at, name in ignored.items()]
     if is_model:
         fields.append((_MASK, bytes, msgspec.field(name=UNSET_FIELDS, default=b"")))
     hint = msgspec.defstruct("Row", fields, gc=False, kw_only=True, forbid_unknown_fields=True)
-    return _Step(hint, partial(_finish_record, node, finishes, [*ignored]))
+    return _Step(hint, partial(_finish_record, converter, finishes, [*ignored]))
 
 
 def _function_of(finish: Finish, most_fields: int = MOST_FIELDS) -> Callable[[Any], Any]:
@@ -172,15 +176,19 @@ def _function_of(finish: Finish, most_fields: int = MOST_FIELDS) -> Callable[[An
 
 
 def _record_function(
-    node: Record, finishes: dict[str, Finish | None], ignored: list[str]
+    converter: Record, finishes: dict[str, Finish | None], ignored: list[str]
 ) -> Callable[[Any], Any]:
     """Return a function that finishes one record. It loops over the fields of a wide one."""
     if len(finishes) <= MOST_FIELDS:
-        return _function_of(partial(_finish_record, node, finishes, ignored))
+        return _function_of(partial(_finish_record, converter, finishes, ignored))
     functions = [(name, _function_of(finish, 0)) for name, finish in finishes.items() if finish]
-    make = node.maker(_MASK) if isinstance(node, ModelRecord) else node.described.restore
-    is_in_dict = node.described.is_in_dict
-    assign: Any = setattr if node.cls.__setattr__ is object.__setattr__ else object.__setattr__
+    make = (
+        converter.maker(_MASK)
+        if isinstance(converter, ModelRecord)
+        else converter.described.restore
+    )
+    is_in_dict = converter.described.is_in_dict
+    assign: Any = setattr if converter.cls.__setattr__ is object.__setattr__ else object.__setattr__
 
     def finish_wide(row: msgspec.Struct) -> Any:
         values = asdict(row)
@@ -190,7 +198,7 @@ def _record_function(
             del values[name]
         if not is_in_dict:
             return make(values)
-        made = object.__new__(node.cls)
+        made = object.__new__(converter.cls)
         assign(made, "__dict__", values)
         return made
 
@@ -198,7 +206,7 @@ def _record_function(
 
 
 def _finish_record(
-    node: Record,
+    converter: Record,
     finishes: dict[str, Finish | None],
     ignored: list[str],
     source: FunctionSource,
@@ -206,20 +214,22 @@ def _finish_record(
 ) -> str:
     """See `Finish`. The decoded Struct also has the `ignored` fields, which the class lacks."""
     if not source.reserve(len(finishes)):
-        generate = partial(_record_function, node, finishes, ignored)
+        generate = partial(_record_function, converter, finishes, ignored)
         return f"{source.lazy_function(generate)}({decoded})"
     row = source.variable(decoded)
     values = {}
     for name, finish in finishes.items():
         part = source.attribute(row, name)
         values[name] = finish(source, part) if finish else part
-    if isinstance(node, ModelRecord):
+    if isinstance(converter, ModelRecord):
         values[_MASK] = f"{row}.{_MASK}"
-        return source.variable(f"{source.constant(node.maker(_MASK))}({dict_display(values)})")
-    if not node.described.is_in_dict:
-        return source.variable(f"{source.constant(node.described.restore)}({dict_display(values)})")
-    made = source.variable(f"{source.constant(object.__new__)}({source.constant(node.cls)})")
-    if node.cls.__setattr__ is object.__setattr__ and all(map(is_plain_name, values)):
+        return source.variable(f"{source.constant(converter.maker(_MASK))}({dict_display(values)})")
+    if not converter.described.is_in_dict:
+        return source.variable(
+            f"{source.constant(converter.described.restore)}({dict_display(values)})"
+        )
+    made = source.variable(f"{source.constant(object.__new__)}({source.constant(converter.cls)})")
+    if converter.cls.__setattr__ is object.__setattr__ and all(map(is_plain_name, values)):
         for name, value in values.items():
             source.add(f"{made}.{name} = {value}")
     else:

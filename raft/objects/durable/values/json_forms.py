@@ -16,8 +16,8 @@ import msgspec
 
 from raft.codec.encoding import encode_json
 from raft.objects.durable.values.check import compare, dumped, encoded
+from raft.objects.durable.values.converters import Converter, Dump, Dumping, Loading, pack
 from raft.objects.durable.values.generated_writer import writer_for
-from raft.objects.durable.values.nodes import Dump, Dumping, Loading, Node, pack
 
 _NOT_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 """The start of such a float in MessagePack. A match within another value only costs time."""
@@ -41,9 +41,9 @@ class JsonInput(Loading):
         """See `Loading`."""
         return self._numbers.get(id(number), (number, None))[1]
 
-    def value(self, node: Node, given: Any) -> Any:
-        """Return the validated value of JSON that this object has decoded, or raise `Misfit`."""
-        encoded(node, value := node.load(given, self))
+    def value(self, converter: Converter, given: Any) -> Any:
+        """Validate and return JSON that this object has decoded, or raise `ValueTypeError`."""
+        encoded(converter, value := converter.load(given, self))
         return value
 
 
@@ -55,20 +55,20 @@ def _noted(numbers: dict[int, tuple[float, str]], text: str) -> float:
     return number
 
 
-def to_json(node: Node, value: Any, is_exact: bool = False) -> Any:
-    """Return a value as one that any JSON encoder accepts, or raise `Misfit`.
+def to_json(converter: Converter, value: Any, is_exact: bool = False) -> Any:
+    """Return a value as one that any JSON encoder accepts, or raise `ValueTypeError`.
 
     With `is_exact` it must come back equal, which bytes without an annotation would not.
     """
-    return spelled_out(_dumped(node, node.dump, is_exact, value))
+    return spelled_out(_dumped(converter, converter.dump, is_exact, value))
 
 
-def json_encoder(node: Node, is_exact: bool = False) -> Callable[[Any], bytes]:
+def json_encoder(converter: Converter, is_exact: bool = False) -> Callable[[Any], bytes]:
     """Return a function that gives the text of `to_json`, and is faster for many records."""
-    write = writer_for(node, is_json=True)
+    write = writer_for(converter, is_json=True)
 
     def encode(value: Any) -> bytes:
-        plain = _dumped(node, write, is_exact, value)
+        plain = _dumped(converter, write, is_exact, value)
         try:
             # msgspec writes null for a float that is not finite, and refuses most other keys.
             text = encode_json(plain)
@@ -81,12 +81,12 @@ def json_encoder(node: Node, is_exact: bool = False) -> Callable[[Any], bytes]:
     return encode
 
 
-def _dumped(node: Node, dump: Dump, is_exact: bool, value: Any) -> Any:
+def _dumped(converter: Converter, dump: Dump, is_exact: bool, value: Any) -> Any:
     how = Dumping()
     how.is_json, how.has_marks = True, False
-    plain = dumped(node, value, how, None, dump)
+    plain = dumped(converter, value, how, None, dump)
     if is_exact and how.has_any:
-        compare(value, node.load(spelled_out(plain), Loading(is_json=True)))
+        compare(value, converter.load(spelled_out(plain), Loading(is_json=True)))
     return plain
 
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from raft.objects.durable.values.nodes import TAG, VALUE, Node
+from raft.objects.durable.values.converters import TAG, VALUE, Converter
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unions import Union
 
@@ -51,18 +51,20 @@ class Schemas:
     reference: str
     _names: dict[object, str] = Factory(dict)
 
-    def of(self, node: Node) -> Schema:
+    def of(self, converter: Converter) -> Schema:
         """Return the schema of a converter's values."""
-        if isinstance(node, Record) or (isinstance(node, Union) and node.is_recursive):
-            return self._named(node)
-        if isinstance(node, Union):
-            return self._union(node)
-        if node.kind == "enum":
-            return {"enum": [each for each in node.head().values if type(each) is not bytes]}
-        if not node.items and node.kind != "tuple":
-            return dict(_SCALARS.get(node.kind, {"type": "string"}))
-        items = [self.of(each) for each in node.items]
-        match node.kind:
+        if isinstance(converter, Record) or (
+            isinstance(converter, Union) and converter.is_recursive
+        ):
+            return self._named(converter)
+        if isinstance(converter, Union):
+            return self._union(converter)
+        if converter.kind == "enum":
+            return {"enum": [each for each in converter.head().values if type(each) is not bytes]}
+        if not converter.items and converter.kind != "tuple":
+            return dict(_SCALARS.get(converter.kind, {"type": "string"}))
+        items = [self.of(each) for each in converter.items]
+        match converter.kind:
             case "dict":
                 return {"type": "object", "additionalProperties": items[1]}
             case "tuple":
@@ -73,32 +75,34 @@ class Schemas:
                 return _fixed([{"type": ["integer", "null"]}, {"type": "array", "items": items[0]}])
         return {"type": "array", "items": items[0]}
 
-    def _named(self, node: Record | Union) -> Schema:
+    def _named(self, converter: Record | Union) -> Schema:
         # Each use of a class has its own converter, and a generic class has several forms.
-        key: object = node
-        if isinstance(node, Record):
-            key = node.cls, *(str(each.node.head()) for each in node.slots)
+        key: object = converter
+        if isinstance(converter, Record):
+            key = converter.cls, *(str(each.converter.head()) for each in converter.slots)
         if key not in self._names:
-            title = node.cls.__name__ if isinstance(node, Record) else "Union"
+            title = converter.cls.__name__ if isinstance(converter, Record) else "Union"
             name = re.sub(r"[^A-Za-z0-9_.-]", "_", title)
             while name in self.components:
                 name += "_"
             self._names[key], self.components[name] = name, {}
-            schema = self._record(node) if isinstance(node, Record) else self._union(node)
+            schema = (
+                self._record(converter) if isinstance(converter, Record) else self._union(converter)
+            )
             self.components[name] = {"title": title, **schema}
         return {"$ref": self.reference.format(name=self._names[key])}
 
-    def _record(self, node: Record) -> Schema:
-        attributes = node.described.attributes
-        properties = {each.name: self.of(each.node) for each in node.slots}
-        present = (each.name for each in node.slots if not each.may_be_absent)
+    def _record(self, converter: Record) -> Schema:
+        attributes = converter.described.attributes
+        properties = {each.name: self.of(each.converter) for each in converter.slots}
+        present = (each.name for each in converter.slots if not each.may_be_absent)
         return object_of(properties, [name for name in present if attributes[name].is_required])
 
-    def _union(self, node: Union) -> Schema:
-        has_dict, found = any(each.kind == "dict" for each in node.items), []
-        for member, shape in zip(node.items, node.head().items, strict=True):
+    def _union(self, converter: Union) -> Schema:
+        has_dict, found = any(each.kind == "dict" for each in converter.items), []
+        for member, shape in zip(converter.items, converter.head().items, strict=True):
             schema, tag = self.of(member), {TAG: {"const": shape.tag}}
-            if (not shape.tagged and member is not node.like_text) or member.exact is str:
+            if (not shape.tagged and member is not converter.like_text) or member.exact is str:
                 found.append(schema)
             elif member.kind == "record" and not has_dict:
                 found.append({"allOf": [schema, object_of(tag, [TAG])]})

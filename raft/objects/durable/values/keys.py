@@ -38,8 +38,8 @@ from uuid import UUID
 
 import msgspec
 
-from raft.objects.durable.values.nodes import FormerValue
-from raft.objects.durable.values.shapes import Misfit, Shape
+from raft.objects.durable.values.converters import FormerValue
+from raft.objects.durable.values.shapes import Shape, ValueTypeError
 
 INTS: Final = range(-(1 << 63), 1 << 64)
 """The ints that MessagePack has, and so a change can report."""
@@ -151,16 +151,16 @@ _AS_STRINGS: Final = {it.__name__: it for it in (Decimal, UUID, date, datetime, 
 
 
 def encoder(shape: Shape) -> Callable[[Any], bytes]:
-    """Return the encoder for keys of `shape`; raise `Misfit` if they have no order.
+    """Return the encoder for keys of `shape`; raise `ValueTypeError` if they have no order.
 
-    The encoder raises `Misfit` for a value that has no place among the keys. It also accepts bounds
-    that are no keys, such as a shorter tuple.
+    The encoder raises `ValueTypeError` for a value that has no place among the keys. It also
+    accepts bounds that are no keys, such as a shorter tuple.
     """
     if shape.kind in ("tuple", "list"):
         return _tuple_encoder(shape)
     kinds = shape.plain_types if shape.kind in ("enum", "flag") else {shape.kind}
     if len(kinds) != 1 or not kinds <= _KINDS.keys():
-        raise Misfit(
+        raise ValueTypeError(
             f"keys must have an order, which {shape} lacks",
             "use a string, a number, a UUID, a date or time, an enum, or a tuple or NamedTuple",
         )
@@ -173,11 +173,13 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
             if isinstance(key, Enum):
                 key = shape.members.get(key.name, key.value) if shape.kind == "enum" else key.value
             if not isinstance(key, accepted):
-                raise Misfit(f"expected a key like {shape}, got {type(key).__name__}")
+                raise ValueTypeError(f"expected a key like {shape}, got {type(key).__name__}")
         try:
             return encode(key)
         except (ArithmeticError, TypeError, ValueError):
-            raise Misfit(f"this {type(key).__name__} is no valid key like {shape}") from None
+            raise ValueTypeError(
+                f"this {type(key).__name__} is no valid key like {shape}"
+            ) from None
 
     def of_int(key: Any) -> bytes:
         if type(key) is int and key.bit_length() < 64:
@@ -202,7 +204,7 @@ def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
         if type(key) is not tuple and issubclass(type(key), FormerValue):
             key = key._raft_key(shape)
         if not isinstance(key, tuple):
-            raise Misfit(f"expected a key like {shape}, got {type(key).__name__}")
+            raise ValueTypeError(f"expected a key like {shape}, got {type(key).__name__}")
         each = items if len(key) <= len(items) else chain(items, repeat(further))
         return b"(%b\1" % b"".join(map(call, each, key))
 
@@ -217,7 +219,7 @@ def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
 def prefix_of(content: bytes) -> bytes:
     """Return what all keys begin with that extend the string, bytes or tuple in `content`."""
     if content[:1] not in b"(sb":
-        raise Misfit("only a string, bytes or a tuple can be a prefix", "use range()")
+        raise ValueTypeError("only a string, bytes or a tuple can be a prefix", "use range()")
     return content[: -len(_CLOSE if content[:1] == b"(" else _END)]
 
 

@@ -17,7 +17,7 @@ from attrs import Factory, define
 
 from raft.objects.durable.reader.names import outer_names
 from raft.objects.durable.values.pydantic_support import Model, facts_of, is_model
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 
 Make = Callable[[dict[str, Any]], Any]
 """Returns a record with the given fields."""
@@ -142,7 +142,7 @@ def _of_model(cls: Any) -> RecordClass:
     except NameError as error:
         raise unresolved(error) from error
     if None in model.fields.values():
-        raise Misfit("the installed pydantic is too old", "install pydantic 2.11 or later")
+        raise ValueTypeError("the installed pydantic is too old", "install pydantic 2.11 or later")
     found = {name: Attribute(**each._asdict()) for name, each in model.fields.items()}
     return RecordClass("model", found, model.restore, model.construct, model.is_frozen, model=model)
 
@@ -209,9 +209,9 @@ def cached_names(cls: type) -> set[str]:
     }
 
 
-def unresolved(error: Exception) -> Misfit:
+def unresolved(error: Exception) -> ValueTypeError:
     """Return the error for an annotation that cannot be evaluated."""
-    return Misfit(
+    return ValueTypeError(
         f"an annotation cannot be resolved ({str(error).splitlines()[0]})",
         "define or import its types at the top level of the module",
     )

@@ -12,6 +12,19 @@ from msgspec import UNSET
 from raft.objects.durable.reader.names import outer_names
 from raft.objects.durable.values import check, marks
 from raft.objects.durable.values.carried_fields import CARRIED_FIELDS, Carried
+from raft.objects.durable.values.converters import (
+    READING,
+    TAG,
+    UNMARKED,
+    Converter,
+    Dumping,
+    FormerValue,
+    Loading,
+    is_wrapper,
+    pack,
+    plain_of_former,
+    unpack,
+)
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.marks import (
     CARRIED,
@@ -21,23 +34,10 @@ from raft.objects.durable.values.marks import (
     RESERVED_KEYS,
     UNSET_FIELDS,
 )
-from raft.objects.durable.values.nodes import (
-    READING,
-    TAG,
-    UNMARKED,
-    Dumping,
-    FormerValue,
-    Loading,
-    Node,
-    is_wrapper,
-    pack,
-    plain_of_former,
-    unpack,
-)
 from raft.objects.durable.values.pydantic_support import BOOKKEEPING, loaded_fields
 from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
 from raft.objects.durable.values.scalars import NATIVE, TEXTS
-from raft.objects.durable.values.shapes import Misfit, Part, Release, Shape
+from raft.objects.durable.values.shapes import Part, Release, Shape, ValueTypeError
 
 _BOOKKEEPING: Final = ("__orig_class__", "_attrs_cached_hash", *BOOKKEEPING)
 """Attributes that libraries put into a record."""
@@ -51,11 +51,11 @@ class Slot(NamedTuple):
 
     name: str
     stored_name: str
-    node: Node
+    converter: Converter
     may_be_absent: bool
 
 
-class Record(Node):
+class Record(Converter):
     """A record. It exists before its fields do, because they may contain it.
 
     Attributes:
@@ -77,7 +77,7 @@ class Record(Node):
         self.classes = (dict,) if self._is_dict else (cls,)
         self.is_mutable, self.is_recursive = not described.is_frozen, False
         self.slots: list[Slot] = []
-        self._slot_tuples: list[tuple[str, str, Node, bool]] = []
+        self._slot_tuples: list[tuple[str, str, Converter, bool]] = []
         """The same as plain tuples, which CPython unpacks faster."""
         self.foreign: dict[str, Part] = {}
         self.newer: set[str] = set()
@@ -92,10 +92,10 @@ class Record(Node):
             self.allowed_attributes = {*described.attributes, *cached_names(cls), *_BOOKKEEPING}
 
     def fill(self, slots: list[Slot]) -> None:
-        """Take the fields; raise `Misfit` if two are stored under one name."""
+        """Take the fields; raise `ValueTypeError` if two are stored under one name."""
         self.slots, self._stored_names = slots, {each.stored_name for each in slots}
         self._slot_tuples = [each[:] for each in slots]
-        self.is_mutable |= any(each.node.is_mutable for each in slots)
+        self.is_mutable |= any(each.converter.is_mutable for each in slots)
         self._is_doubtful = self.is_recursive
         self._other_names = {
             alias: each.stored_name
@@ -109,7 +109,7 @@ class Record(Node):
             if each.name == each.stored_name and stored.count(each.name) > 1:
                 raise duplicate(f"{self.cls.__name__}.{each.name}", each.name)
         if len(self._stored_names) < len(slots):
-            raise Misfit(f"two fields of {self.tag} had the same name", "correct `renamed`")
+            raise ValueTypeError(f"two fields of {self.tag} had the same name", "correct `renamed`")
 
     @property
     def is_regular(self) -> bool:
@@ -129,12 +129,14 @@ class Record(Node):
     def constant_defaults(self) -> dict[str, bytes]:
         """Return the encoded default of each field by its stored name, or nothing if it varies."""
         found = self.described.attributes
-        return {it.stored_name: _constant_default(found[it.name], it.node) for it in self.slots}
+        return {
+            it.stored_name: _constant_default(found[it.name], it.converter) for it in self.slots
+        }
 
     # To plain values.
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
-        """See `Node`."""
+        """See `Converter`."""
         if type(value) is not self.classes[0]:
             if issubclass(type(value), FormerValue):
                 return plain_of_former(self, value, how)
@@ -147,16 +149,16 @@ class Record(Node):
         if old is not None and (type(old) is not dict or not self._is_own(old)):
             old = None
         plain, get = {}, _item if self._is_dict else getattr
-        for name, stored_name, node, may_be_absent in self._slot_tuples:
-            if type(each := get(value, name, UNSET)) is node.exact:
+        for name, stored_name, converter, may_be_absent in self._slot_tuples:
+            if type(each := get(value, name, UNSET)) is converter.exact:
                 plain[stored_name] = each
             elif each is not UNSET:
                 try:
-                    plain[stored_name] = node.dump(each, how, old and old.get(stored_name))
-                except Misfit as error:
+                    plain[stored_name] = converter.dump(each, how, old and old.get(stored_name))
+                except ValueTypeError as error:
                     raise error.within(f".{name}") from None
             elif not may_be_absent:
-                raise Misfit("it is missing", "give it a value").within(f".{name}")
+                raise ValueTypeError("it is missing", "give it a value").within(f".{name}")
         if self._is_dict and len(plain) < len(value):
             raise self._no_field(value.keys() - {each.name for each in self.slots})
         if how.unknown is not None:
@@ -175,7 +177,7 @@ class Record(Node):
         return plain.get(TAG, self.tag) in (self.tag, self.recorded_tag)
 
     def _converted(self, value: Any) -> Any:
-        """Return the record for a value of another class, or raise `Misfit`."""
+        """Return the record for a value of another class, or raise `ValueTypeError`."""
         is_tuple = self.described.style == "tuple" and type(value) is tuple
         if is_tuple and len(value) == len(self.slots):
             return self.cls._make(value)
@@ -185,11 +187,13 @@ class Record(Node):
             raise self.misfit(value)
         name, base = type(value).__name__, self.cls.__name__
         hint = name if name_of(type(value)) == name_of(self.cls) else f"{base} | {name}"
-        raise Misfit(f"a {name} would come back as a {base}", f"annotate it as {hint}")
+        raise ValueTypeError(f"a {name} would come back as a {base}", f"annotate it as {hint}")
 
-    def _no_field(self, names: Any) -> Misfit:
+    def _no_field(self, names: Any) -> ValueTypeError:
         name = min(map(str, names), default="UNSET")[:100]
-        return Misfit(f"{name} is no field of {self.cls.__name__}", "declare it, or use a property")
+        return ValueTypeError(
+            f"{name} is no field of {self.cls.__name__}", "declare it, or use a property"
+        )
 
     def _mark_argument(self, value: Any, plain: dict[str, Any], how: Dumping) -> None:
         """Add the marks of an argument, and list the keys that another release may ignore."""
@@ -235,7 +239,7 @@ class Record(Node):
     # From plain values.
 
     def load(self, plain: Any, how: Loading) -> Any:
-        """See `Node`."""
+        """See `Converter`."""
         stored = plain
         if how.is_input or how.is_json:
             plain = self._with_stored_names(plain, how)
@@ -244,7 +248,7 @@ class Record(Node):
         if TAG in plain and not self._is_own(plain):
             if how.is_lenient:
                 return self.load_other(plain, how)
-            raise Misfit(f"expected {self.tag}, got another record")
+            raise ValueTypeError(f"expected {self.tag}, got another record")
         if EXTRAS in plain:
             plain = self.with_declared_extras(plain)
         if DEFAULTS in plain:
@@ -253,13 +257,15 @@ class Record(Node):
             plain = self._with_job_names(plain, how.job_names)
         values, count = {}, len(plain)
         try:
-            for name, stored_name, node, may_be_absent in self._slot_tuples:
+            for name, stored_name, converter, may_be_absent in self._slot_tuples:
                 if stored_name in plain:
                     each, count = plain[stored_name], count - 1
-                    values[name] = each if type(each) is node.exact else node.load(each, how)
+                    values[name] = (
+                        each if type(each) is converter.exact else converter.load(each, how)
+                    )
                 elif not (may_be_absent and self._is_dict):
-                    self._fill_in(values, Slot(name, stored_name, node, may_be_absent), how)
-        except Misfit as error:
+                    self._fill_in(values, Slot(name, stored_name, converter, may_be_absent), how)
+        except ValueTypeError as error:
             raise error.within(f".{name}") from None
         if how.is_input:
             made = self._constructed(values, plain, how)
@@ -347,7 +353,7 @@ class Record(Node):
         missing = [each for each in absent if not names.is_retired(self.cls, each)]
         if unknown and missing:
             name = min(map(str, unknown))[:100]
-            raise Misfit(
+            raise ValueTypeError(
                 f"it has {name} and lacks {missing[0]}, which may be one field under two names",
                 f"give {self.cls.__name__} both fields until such jobs are done. A Durable class "
                 "can instead name it in `renamed`, or the deleted one in `retired`",
@@ -361,7 +367,7 @@ class Record(Node):
             names = self._other_names | self._present_names if how.is_json else self._other_names
             found: dict[Any, Any] = {names.get(at, at): each for at, each in plain.items()}
             if len(found) < len(plain):
-                raise Misfit("a field is given under two names")
+                raise ValueTypeError("a field is given under two names")
             if found.keys() != plain.keys():
                 marks.move_masks(plain, found, names)
             return found
@@ -375,11 +381,11 @@ class Record(Node):
         if slot.may_be_absent:
             values[slot.name] = UNSET
         elif not how.is_input and (content := self.first_defaults.get(slot.stored_name)):
-            values[slot.name] = slot.node.load(unpack(content), how)
+            values[slot.name] = slot.converter.load(unpack(content), how)
         elif attribute.default is not None:
             values[slot.name] = attribute.default()
         else:
-            raise Misfit("it is missing")
+            raise ValueTypeError("it is missing")
 
     # From a caller's input.
 
@@ -398,7 +404,7 @@ class Record(Node):
                 # The text may quote values, but only those that its reader has given.
                 text = " ".join(str(error.args[0] if error.args else error).split())[:500]
                 remedy = _CONVERT_LATER if is_converted else ""
-                raise Misfit(f"{type(error).__name__}: {text}", remedy) from error
+                raise ValueTypeError(f"{type(error).__name__}: {text}", remedy) from error
             made = self._unvalidated(values, plain)
         if is_converted:
             # A validator may have changed a part of `values` in place.
@@ -409,11 +415,11 @@ class Record(Node):
         kept = found | {at: values[at] for at in found if at in values and how.keeps_given}
         for each in self.slots:
             if each.stored_name in carried:
-                kept[each.name] = each.node.load(plain[each.stored_name], READING)
+                kept[each.name] = each.converter.load(plain[each.stored_name], READING)
         return made if kept == found else self._with_values(made, kept)
 
     def _extras_given(self, plain: dict[str, Any], how: Loading) -> dict[str, Any]:
-        """Return the extra fields of an argument; raise `Misfit` for any other unknown key."""
+        """Return the extra fields of an argument; raise `ValueTypeError` for other keys."""
         given = {at: plain[at] for at in self._unknown_in(plain, is_listed=False)}
         if EXTRAS in plain and (self.allows_extras or EXTRAS not in plain.get(DEFAULTS, ())):
             given |= marks.extras_in(plain)
@@ -432,7 +438,7 @@ class Record(Node):
     def _check_replaced(self, name: object, how: Loading) -> None:
         if any(f"{it}.{name}" in how.replaced for it in (self.tag, *self.head().classes)):
             problem = f"{self.cls.__name__} has no field {name} since a migration"
-            raise Misfit(problem, "deploy this caller")
+            raise ValueTypeError(problem, "deploy this caller")
 
     def _is_extra(self, name: object) -> bool:
         return False
@@ -459,13 +465,13 @@ class Record(Node):
         return self.described.restore(values)
 
     def _check_retired(self, name: str, retired: Collection[str] | None) -> None:
-        """Raise `Misfit` for an unknown field, unless it is among the `retired` ones."""
+        """Raise `ValueTypeError` for an unknown field, unless it is among the `retired` ones."""
         problem, classes = f"{self.cls.__name__} has no field {name}", self.head().classes
         if retired is None:
-            raise Misfit(problem)
+            raise ValueTypeError(problem)
         if not any(f"{each}.{name}" in retired for each in classes):
             keyword = f"retired=['{classes[0]}.{name}']"
-            raise Misfit(
+            raise ValueTypeError(
                 problem, f"if it is not needed again, write {keyword} in the class statement"
             )
 
@@ -479,25 +485,25 @@ class Record(Node):
     # Recorded types.
 
     def head(self) -> Shape:
-        """See `Node`."""
+        """See `Converter`."""
         bases = (each for each in self.cls.__mro__ if each.__module__ != "builtins")
         return Shape("record", name=self.tag, classes=tuple(dict.fromkeys(map(name_of, bases))))
 
-    def shape(self, within: tuple[Node, ...] = ()) -> Shape:
-        """See `Node`."""
+    def shape(self, within: tuple[Converter, ...] = ()) -> Shape:
+        """See `Converter`."""
         if self in within:
             return msgspec.structs.replace(self.head(), back=self._level + 1)
         fields = {}
-        for name, stored_name, node, may_be_absent in self.slots:
+        for name, stored_name, converter, may_be_absent in self.slots:
             attribute = self.described.attributes[name]
-            default = b"" if may_be_absent else _constant_default(attribute, node)
-            shape = node.shape((*within, self))
+            default = b"" if may_be_absent else _constant_default(attribute, converter)
+            shape = converter.shape((*within, self))
             names = tuple(dict.fromkeys((attribute.encoded_name or name, name)))
             fields[stored_name] = Part(shape, may_be_absent or bool(default), default, names)
         return msgspec.structs.replace(self.head(), fields=fields)
 
     def adopt(self, recorded: Shape, release: Release) -> None:
-        """See `Node`."""
+        """See `Converter`."""
         if recorded.back:
             return
         fields, self.recorded_tag = recorded.fields, recorded.tag
@@ -519,7 +525,7 @@ class Record(Node):
         release.lacks_fields |= bool(self.foreign)
         for each in self.slots:
             if each.stored_name in fields:
-                each.node.learn(fields[each.stored_name].shape, release)
+                each.converter.learn(fields[each.stored_name].shape, release)
 
 
 def name_of(cls: type) -> str:
@@ -527,9 +533,9 @@ def name_of(cls: type) -> str:
     return cls.__name__.partition("[")[0]
 
 
-def duplicate(path: str, name: str) -> Misfit:
+def duplicate(path: str, name: str) -> ValueTypeError:
     """Return the error for a new field with the name under which a renamed one is stored."""
-    return Misfit(
+    return ValueTypeError(
         f"another field is stored under the name {name}",
         f"give this one a stored name of its own, with renamed={{'{path}': '{name}_2'}}",
     )
@@ -552,10 +558,10 @@ def _is_constant(attribute: Attribute) -> bool:
     return names is not None and names <= _CONSTANT_MAKERS
 
 
-def _constant_default(attribute: Attribute, node: Node) -> bytes:
+def _constant_default(attribute: Attribute, converter: Converter) -> bytes:
     """Return the encoded default of a field, or nothing if that varies or cannot be stored."""
     with suppress(Exception):
         if (default := attribute.default) is not None and _is_constant(attribute):
-            first, second = (pack(node.dump(default(), Dumping(), None)) for _ in range(2))
+            first, second = (pack(converter.dump(default(), Dumping(), None)) for _ in range(2))
             return first if first == second else b""
     return b""

@@ -76,7 +76,7 @@ _PLAIN_TYPES: Final = {
 }
 
 
-class Misfit(Exception):
+class ValueTypeError(Exception):
     """A value does not fit its type, or a type cannot be stored. The text has no stored value.
 
     Attributes:

@@ -25,19 +25,19 @@ from enum import Enum
 from sys import getrefcount
 from typing import Any, NamedTuple
 
-from raft.objects.durable.values.marks import EXTRAS, without_marks
-from raft.objects.durable.values.models import nodes_in
-from raft.objects.durable.values.nodes import (
+from raft.objects.durable.values.converters import (
     READING,
+    Converter,
     Dumping,
     Loading,
-    Node,
     pack,
     report_once,
     unpack,
 )
+from raft.objects.durable.values.marks import EXTRAS, without_marks
+from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.shapes import ValueTypeError
 from raft.objects.durable.values.unions import Union
 
 
@@ -49,7 +49,7 @@ class Origin(NamedTuple):
         plain: the map from which it was read.
     """
 
-    node: Record
+    converter: Record
     record: Any
     fields: dict[str, Any]
     newer: str
@@ -59,7 +59,7 @@ class Origin(NamedTuple):
 class New(NamedTuple):
     """A record that the command has made. `kept` counts the values that its predecessor had too."""
 
-    node: Record
+    converter: Record
     record: Any
     old: Any
     kept: int
@@ -102,16 +102,16 @@ class UnknownFields:
         self._displaced: object = None
         self._uncarried: set[int] = set()
 
-    def note(self, node: Record, record: Any, plain: dict[str, Any]) -> None:
+    def note(self, converter: Record, record: Any, plain: dict[str, Any]) -> None:
         """Remember a record that was read from `plain`."""
-        fields = _foreign_in(node, plain)
-        name = _newer_in(node, fields)
-        origin = self.origins[id(record)] = Origin(node, record, fields, name, plain)
+        fields = _foreign_in(converter, plain)
+        name = _newer_in(converter, fields)
+        origin = self.origins[id(record)] = Origin(converter, record, fields, name, plain)
         self.recent.append(origin)
-        self._read_classes.add(node.cls)
-        if name and node.described.model is not None:
+        self._read_classes.add(converter.cls)
+        if name and converter.described.model is not None:
             # Its copies then have them too.
-            node.carry_newer(record, plain)
+            converter.carry_newer(record, plain)
         elif name:
             self._uncarried.add(id(record))
 
@@ -122,7 +122,7 @@ class UnknownFields:
         """Let the records that were read take their newer fields into a job or timer."""
         while self._uncarried:
             if (origin := self.origins.get(self._uncarried.pop())) is not None:
-                origin.node.carry_newer(origin.record, origin.plain)
+                origin.converter.carry_newer(origin.record, origin.plain)
 
     def forget(self, origins: list[Origin]) -> None:
         """Forget records of a row that the command no longer has."""
@@ -157,33 +157,33 @@ class UnknownFields:
         self.place = field.place
         self._lacks_fields = field.lacks_fields
 
-    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+    def complete(self, converter: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
         if old and self._inherited:
-            self._compare_nested(node, record, old)
+            self._compare_nested(converter, record, old)
         if (origin := self.origins.get(id(record))) is not None:
             # Another place may have another class in the newer release.
-            source, fields = origin.node, origin.fields
-            plain |= {at: fields[at] for at in fields if _has_field(node, source, at)}
+            source, fields = origin.converter, origin.fields
+            plain |= {at: fields[at] for at in fields if _has_field(converter, source, at)}
             self._stored.add(id(origin.plain))
             self._stored_origins.add(id(origin.plain))
-        elif node.foreign:
+        elif converter.foreign:
             kept = sum(old.get(name) == each for name, each in plain.items()) if old else 0
-            self._new.append(New(node, record, old, kept, self.place, self._displaced))
+            self._new.append(New(converter, record, old, kept, self.place, self._displaced))
             if old:
-                plain |= _foreign_in(node, old)
+                plain |= _foreign_in(converter, old)
                 self._stored.add(id(old))
-                if _newer_in(node, old):
+                if _newer_in(converter, old):
                     self._inherited.add(id(old))
-            elif (carried := node.carried_by(record)) is not None:
-                plain |= {at: each for at, each in carried.fields.items() if at in node.newer}
+            elif (carried := converter.carried_by(record)) is not None:
+                plain |= {at: each for at, each in carried.fields.items() if at in converter.newer}
 
-    def _compare_nested(self, node: Record, record: Any, old: dict[str, Any]) -> None:
+    def _compare_nested(self, converter: Record, record: Any, old: dict[str, Any]) -> None:
         """Note the fields of `record` whose new records differ from those that they replace."""
-        for name, at, inner, _ in node.slots:
+        for name, at, inner, _ in converter.slots:
             if maps := self._inherited.intersection(map(id, _keyless_maps(inner, old.get(at)))):
                 value = record[name] if isinstance(record, dict) else getattr(record, name)
-                with suppress(Misfit):
+                with suppress(ValueTypeError):
                     if _known_part(inner, value) == _known_part(
                         inner, inner.load(old[at], READING)
                     ):
@@ -195,65 +195,71 @@ class UnknownFields:
         origin = self.origins.get(id(record))
         return None if origin is None else origin.plain
 
-    def items(self, node: Node, values: Any, how: Dumping, old: list[Any]) -> Iterator[Any]:
+    def items(
+        self, converter: Converter, values: Any, how: Dumping, old: list[Any]
+    ) -> Iterator[Any]:
         """See `FieldKeeper`."""
-        equal = self._equal_items(node, values, old)
+        equal = self._equal_items(converter, values, old)
         count = len(self._new)
         found = []
         for at, each in enumerate(values):
-            found.append(self._item(node, each, how, old[min(at, len(old) - 1)], equal.get(at)))
+            found.append(
+                self._item(converter, each, how, old[min(at, len(old) - 1)], equal.get(at))
+            )
             yield found[-1]
-        for record in {each.node for each in self._new[count:] if each.old is None}:
+        for record in {each.converter for each in self._new[count:] if each.old is None}:
             _report_lost_values(record, old, found, self.place)
 
-    def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
+    def _equal_items(self, converter: Converter, values: Any, old: list[Any]) -> dict[int, Any]:
         """Return the former item for the positions of a list that the command has replaced."""
-        nodes = nodes_in(node) if self._lacks_fields else ()
-        if not (records := [each for each in nodes if isinstance(each, Record) and each.foreign]):
+        converters = converters_in(converter) if self._lacks_fields else ()
+        if not (
+            records := [each for each in converters if isinstance(each, Record) and each.foreign]
+        ):
             return {}
         if not any(each.newer for each in records):
-            if self._has_origin(node, values) or not _has_values(records, pack(old)):
+            if self._has_origin(converter, values) or not _has_values(records, pack(old)):
                 return {}
-            return self._paired_items(node, values, old)
+            return self._paired_items(converter, values, old)
         if not any(each.cls in self._read_classes for each in records):
-            return self._paired_items(node, values, old)
+            return self._paired_items(converter, values, old)
         if len(values) != len(old) or any(id(each) in self.origins for each in values):
             return {}
         how = Loading()
         how.unknown = former = UnknownFields()
-        with suppress(Misfit):
-            pairs = ((it, node.load(at, how)) for it, at in zip(values, old, strict=True))
-            if all(_known_part(node, it) == _known_part(node, at) for it, at in pairs):
+        with suppress(ValueTypeError):
+            pairs = ((it, converter.load(at, how)) for it, at in zip(values, old, strict=True))
+            if all(_known_part(converter, it) == _known_part(converter, at) for it, at in pairs):
                 self._equalled |= {id(it.plain): it for it in former.origins.values() if it.newer}
                 return dict(enumerate(old))
         return {}
 
-    def _has_origin(self, node: Node, values: Any) -> bool:
+    def _has_origin(self, converter: Converter, values: Any) -> bool:
         """Return whether an item is, or contains, a record that the command has read."""
-        if not self.origins or (isinstance(node, Record) and node.foreign):
+        if not self.origins or (isinstance(converter, Record) and converter.foreign):
             return any(id(each) in self.origins for each in values)
         how = Dumping()
         how.unknown = probe = UnknownFields()
         probe.origins = self.origins
-        with suppress(Misfit):
+        with suppress(ValueTypeError):
             for each in values:
-                node.dump(each, how, None)
+                converter.dump(each, how, None)
                 if probe._stored_origins:
                     return True
         return False
 
-    def _paired_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
+    def _paired_items(self, converter: Converter, values: Any, old: list[Any]) -> dict[int, Any]:
         """Pair equal items at any positions. The list has none of its former objects."""
         how = Loading()
         how.unknown = former = UnknownFields()
         items = defaultdict(list)
         positions = defaultdict(list)
         for each in old:
-            with suppress(Misfit):
-                items[_known_part(node, node.load(each, how))].append(each)
+            with suppress(ValueTypeError):
+                items[_known_part(converter, converter.load(each, how))].append(each)
         for at, each in enumerate(values):
-            with suppress(Misfit):
-                positions[_known_part(node, each)].append(at)
+            with suppress(ValueTypeError):
+                positions[_known_part(converter, each)].append(at)
         found: dict[int, Any] = {}
         for part, same in items.items():
             # Otherwise it is unknown which of them was removed.
@@ -264,64 +270,70 @@ class UnknownFields:
             self._replaced += [each for each in former.origins.values() if each.newer]
         return found
 
-    def _item(self, node: Node, value: object, how: Dumping, displaced: object, old: Any) -> Any:
+    def _item(
+        self, converter: Converter, value: object, how: Dumping, displaced: object, old: Any
+    ) -> Any:
         before = self._displaced
         self._displaced = None if id(value) in self.origins else old or displaced
         try:
-            return node.dump(value, how, old)
+            return converter.dump(value, how, old)
         finally:
             self._displaced = before
 
     def check(self) -> None:
-        """Raise `Misfit`, with the field's name as its path, if a newer field would be dropped."""
+        """Raise `ValueTypeError` with the name of a newer field that would be dropped."""
         for new in self._new if self._unlike else ():
             if id(new.old) in self._unlike:
-                raise _lost(new.node, _newer_in(new.node, new.old), "drop or misplace", new.place)
+                raise _lost(
+                    new.converter, _newer_in(new.converter, new.old), "drop or misplace", new.place
+                )
         precious = [each for each in self.origins.values() if each.newer] if self._new else []
         precious += self._replaced
-        dropped = {it.node.cls: it for it in precious if id(it.plain) not in self._stored}
+        dropped = {it.converter.cls: it for it in precious if id(it.plain) not in self._stored}
         sources = {id(it): each for each in precious for it in _values(each) if _is_unique(it)}
         for new in self._new if precious else ():
             found = (sources[id(each)] for each in _values(new) if id(each) in sources)
-            replaced = None if id(new.displaced) in self._stored else dropped.get(new.node.cls)
+            replaced = None if id(new.displaced) in self._stored else dropped.get(new.converter.cls)
             lost = replaced or next((it for it in found if _is_copy(new, it)), None)
             if lost is None and id(new.old) in self._stored_origins:
                 # It may be the same item, or a new one after the former was archived.
                 lost = self._equalled.get(id(new.old))
             if lost is not None:
-                raise _lost(lost.node, lost.newer, "drop", new.place)
+                raise _lost(lost.converter, lost.newer, "drop", new.place)
 
 
-def _lost(node: Record, stored_name: str, verb: str, place: str) -> Misfit:
-    name = f"{node.cls.__name__}.{node.foreign[stored_name].names[-1]}"
-    return Misfit(
+def _lost(converter: Record, stored_name: str, verb: str, place: str) -> ValueTypeError:
+    name = f"{converter.cls.__name__}.{converter.foreign[stored_name].names[-1]}"
+    return ValueTypeError(
         f"this command would {verb} {name}, which a newer release has stored",
         "run that release, or let the command change the stored record in place. If the field is "
         f"not needed again, write retired=['{name}'] in the class statement",
     ).within(place)
 
 
-def _newer_in(node: Record, plain: dict[str, Any]) -> str:
+def _newer_in(converter: Record, plain: dict[str, Any]) -> str:
     """Return the name of a newer release's field that does not have its default, or ""."""
-    newer = (it for it in node.newer if it in plain)
-    return next((it for it in newer if not _is_default(plain[it], node.foreign[it].default)), "")
+    newer = (it for it in converter.newer if it in plain)
+    return next(
+        (it for it in newer if not _is_default(plain[it], converter.foreign[it].default)), ""
+    )
 
 
-def _keyless_maps(node: Node | None, plain: Any) -> Iterator[Any]:
+def _keyless_maps(converter: Converter | None, plain: Any) -> Iterator[Any]:
     """Yield the maps of the records in a stored value, except for those in lists and dicts."""
-    if isinstance(node, Union):
-        node, plain = node.member_of(plain)
-    if isinstance(node, Record) and type(plain) is dict:
+    if isinstance(converter, Union):
+        converter, plain = converter.member_of(plain)
+    if isinstance(converter, Record) and type(plain) is dict:
         yield plain
-        for each in node.slots:
-            yield from _keyless_maps(each.node, plain.get(each.stored_name))
-    elif node is not None and node.kind == "tuple" and type(plain) is list:
-        for item, part in zip(node.items, plain, strict=False):
+        for each in converter.slots:
+            yield from _keyless_maps(each.converter, plain.get(each.stored_name))
+    elif converter is not None and converter.kind == "tuple" and type(plain) is list:
+        for item, part in zip(converter.items, plain, strict=False):
             yield from _keyless_maps(item, part)
 
 
-def _known_part(node: Node, value: object) -> bytes:
-    content = pack(plain := node.dump(value, Dumping(), None))
+def _known_part(converter: Converter, value: object) -> bytes:
+    content = pack(plain := converter.dump(value, Dumping(), None))
     return pack(without_marks(plain)[0]) if b"$" in content else content
 
 
@@ -329,16 +341,16 @@ def _has_values(records: list[Record], content: bytes) -> bool:
     return any(_count_values(each, name, content) for each in records for name in each.foreign)
 
 
-def _count_values(node: Record, name: str, content: bytes) -> int:
+def _count_values(converter: Record, name: str, content: bytes) -> int:
     """Return an upper bound of the encoded records in which a field does not have its default."""
-    default = node.foreign[name].default
+    default = converter.foreign[name].default
     return content.count(pack(name)) - (content.count(pack(name) + default) if default else 0)
 
 
-def _report_lost_values(node: Record, old: list[Any], new: list[Any], place: str) -> None:
-    for name in node.deleted:
-        if _count_values(node, name, pack(new)) < _count_values(node, name, pack(old)):
-            path = f"{node.cls.__name__}.{node.foreign[name].names[-1]}"
+def _report_lost_values(converter: Record, old: list[Any], new: list[Any], place: str) -> None:
+    for name in converter.deleted:
+        if _count_values(converter, name, pack(new)) < _count_values(converter, name, pack(old)):
+            path = f"{converter.cls.__name__}.{converter.foreign[name].names[-1]}"
             report_once(
                 f"A command has replaced a list's item in {place} that had a value in the deleted "
                 f"field {path}. Code that still has this field reads its default in the new item. "
@@ -347,9 +359,9 @@ def _report_lost_values(node: Record, old: list[Any], new: list[Any], place: str
             )
 
 
-def _foreign_in(node: Record, plain: dict[str, Any]) -> dict[str, Any]:
-    found = {name: plain[name] for name in node.foreign if name in plain}
-    return found | {EXTRAS: node.undeclared_extras(plain)} if EXTRAS in found else found
+def _foreign_in(converter: Record, plain: dict[str, Any]) -> dict[str, Any]:
+    found = {name: plain[name] for name in converter.foreign if name in plain}
+    return found | {EXTRAS: converter.undeclared_extras(plain)} if EXTRAS in found else found
 
 
 def _is_default(plain: object, default: bytes) -> bool:
@@ -359,16 +371,16 @@ def _is_default(plain: object, default: bytes) -> bool:
     )
 
 
-def _has_field(node: Record, source: Record, name: str) -> bool:
-    if node is source:
+def _has_field(converter: Record, source: Record, name: str) -> bool:
+    if converter is source:
         return True
-    found = node.foreign.get(name)
+    found = converter.foreign.get(name)
     return found is not None and found.shape.outline() == source.foreign[name].shape.outline()
 
 
 def _values(of: Origin | New) -> list[Any]:
     record = of.record
-    names = (each.name for each in of.node.slots)
+    names = (each.name for each in of.converter.slots)
     return [record.get(it) if isinstance(record, dict) else getattr(record, it) for it in names]
 
 
@@ -383,7 +395,7 @@ def _is_unique(value: object) -> bool:
 
 def _is_copy(new: New, origin: Origin) -> bool:
     """Return whether `new` looks like a copy of `origin`, and less like one of its predecessor."""
-    if new.node.cls is not origin.node.cls or new.old is origin.plain:
+    if new.converter.cls is not origin.converter.cls or new.old is origin.plain:
         return False
     shared = sum(one is other for one, other in zip(_values(new), _values(origin), strict=True))
-    return 2 * shared >= len(new.node.slots) and shared > new.kept
+    return 2 * shared >= len(new.converter.slots) and shared > new.kept

@@ -12,7 +12,7 @@ import msgspec
 from raft.codec.encoding import encode_msgpack
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.placeholders import placeholder
-from raft.objects.durable.values.shapes import Misfit, Release, Shape
+from raft.objects.durable.values.shapes import Release, Shape, ValueTypeError
 
 TAG: Final = "$type"
 VALUE: Final = "$value"
@@ -24,16 +24,18 @@ unpack: Final = msgspec.msgpack.Decoder().decode
 class FieldKeeper(Protocol):
     """What the converter of a record needs from `unknown_fields.UnknownFields`."""
 
-    def note(self, node: Any, record: Any, plain: dict[str, Any]) -> None:
+    def note(self, converter: Any, record: Any, plain: dict[str, Any]) -> None:
         """Remember a record that was read from `plain`."""
 
-    def complete(self, node: Any, record: Any, plain: dict[str, Any], old: Any) -> None:
+    def complete(self, converter: Any, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
 
     def source_of(self, record: object) -> dict[str, Any] | None:
         """Return the map from which a record with unknown fields was read, or None."""
 
-    def items(self, node: Node, values: Any, how: Dumping, old: list[Any]) -> Iterable[Any]:
+    def items(
+        self, converter: Converter, values: Any, how: Dumping, old: list[Any]
+    ) -> Iterable[Any]:
         """Yield the plain forms of a list's items, which replace those in `old`."""
 
 
@@ -42,19 +44,19 @@ class FormerValue:
 
     __slots__ = ()
 
-    def _raft_plain(self, node: Node) -> Any:
-        """Return its plain form for `node`, or raise `Misfit`."""
+    def _raft_plain(self, converter: Converter) -> Any:
+        """Return its plain form for `converter`, or raise `ValueTypeError`."""
         raise NotImplementedError
 
     def _raft_key(self, shape: Shape) -> Any:
-        """Return its value as a part of a table's key that has this shape, or raise `Misfit`."""
-        raise Misfit(f"expected a key like {shape}, got a former value", "use its fields")
+        """Return its value as a part of a key that has this shape, or raise `ValueTypeError`."""
+        raise ValueTypeError(f"expected a key like {shape}, got a former value", "use its fields")
 
 
-def plain_of_former(node: Node, value: Any, how: Dumping) -> Any:
-    """Do what `node.dump` does for a `FormerValue`."""
+def plain_of_former(converter: Converter, value: Any, how: Dumping) -> Any:
+    """Do what `converter.dump` does for a `FormerValue`."""
     how.is_doubtful = True
-    return value._raft_plain(node)
+    return value._raft_plain(converter)
 
 
 class Loading:
@@ -165,7 +167,7 @@ class Dumping:
 
 
 Dump = Callable[[Any, Dumping, Any], Any]
-"""A function like `Node.dump`."""
+"""A function like `Converter.dump`."""
 
 
 @lru_cache(1024)
@@ -174,7 +176,7 @@ def report_once(text: str) -> None:
     logging.getLogger("raft.objects").warning(text)
 
 
-class Node:
+class Converter:
     """The converter for one place in an annotation.
 
     Attributes:
@@ -192,25 +194,25 @@ class Node:
     kind = ""
     exact: type | None = None
     classes: tuple[type, ...] = ()
-    items: tuple[Node, ...] = ()
+    items: tuple[Converter, ...] = ()
     is_mutable = False
     is_hashable = True
     reserved: frozenset[str] = frozenset()
     recorded_tag = ""
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
-        """Return the plain form, or raise `Misfit`. `old` is the plain value that it replaces."""
+        """Return the plain form, or raise `ValueTypeError`. It replaces the plain value `old`."""
         raise NotImplementedError
 
     def load(self, plain: Any, how: Loading) -> Any:
-        """Return the value of a plain form, or raise `Misfit`."""
+        """Return the value of a plain form, or raise `ValueTypeError`."""
         raise NotImplementedError
 
     def head(self) -> Shape:
         """Describe the annotation without the fields of records, which may contain it again."""
         return Shape(self.kind, tuple(each.head() for each in self.items))
 
-    def shape(self, within: tuple[Node, ...] = ()) -> Shape:
+    def shape(self, within: tuple[Converter, ...] = ()) -> Shape:
         """Describe the annotation as data. `within` has the records and unions around it."""
         if not self.items:
             return self.head()
@@ -229,31 +231,33 @@ class Node:
             item.learn(shape, release)
 
     def load_other(self, plain: Any, how: Loading) -> Any:
-        """Load a value that a release with a wider union has tagged, or raise `Misfit`."""
+        """Load a value that a release with a wider union has tagged, or raise `ValueTypeError`."""
         if is_wrapper(plain) and plain[TAG] in (self.head().tag, self.recorded_tag):
             return self.load(plain[VALUE], how)
         if how.is_lenient:
             return placeholder(plain)
         raise self.misfit(plain)
 
-    def misfit(self, found: object) -> Misfit:
+    def misfit(self, found: object) -> ValueTypeError:
         """Return the error for a value of another type."""
         name = "None" if found is None else type(found).__name__
-        return Misfit(f"expected {self.head()}, got {name}", "convert it, or change the annotation")
+        return ValueTypeError(
+            f"expected {self.head()}, got {name}", "convert it, or change the annotation"
+        )
 
 
-class Anything(Node):
+class Anything(Converter):
     """`Any`: a plain value, which the check tells from others."""
 
     kind, classes, is_mutable = "any", (object,), True
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
-        """See `Node`."""
+        """See `Converter`."""
         how.is_doubtful = how.has_any = True
         return value
 
     def load(self, plain: Any, how: Loading) -> Any:
-        """See `Node`."""
+        """See `Converter`."""
         return plain
 
 
