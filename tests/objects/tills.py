@@ -31,6 +31,7 @@ class Till(Durable):
         return self.total
 
 
+@define
 class LargerTill(Till, version=2):
     extra: int = 0
 
