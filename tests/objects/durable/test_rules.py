@@ -11,6 +11,7 @@ from twisted.internet.defer import succeed
 from raft.errors import BadBackup, BadConfiguration, CommandError, CommandFailed, Refused, Timeout
 from raft.internal_interfaces import SwitchFailed
 from raft.objects import BlockingProxy, Durable, Refusal, Table, command, query
+from raft.objects.durable.reader.defaults import literal_defaults
 from raft.objects.durable.values.converters import report_once
 from raft.objects.node.extension import DurableExtension
 from raft.testing import InProcessCluster
@@ -160,6 +161,35 @@ def test_a_computed_default_that_differs_is_logged(field, caplog):
     report_once.cache_clear()
     deployed(PRICES + field, (PRICES + field).replace("1000", "1200"))
     assert "prices is stored with its former default" in caplog.text
+
+
+CHANGING = """
+import pydantic, typing
+NAMES = {"a", "b"}
+ONE = {"a": 1}
+ONE["b"] = 2
+TWO = {"a": 1}
+TWO.update(b=2)
+THREE = {"a": 1}
+dict.update(THREE, b=2)
+COUNT = 1
+def load():
+    global COUNT
+class Login(pydantic.BaseModel):
+    pin: typing.Annotated[str, pydantic.AfterValidator(str.upper)]
+class App(Durable):
+    fixed: set[str] = NAMES
+    names: list[str] = list(NAMES)
+    one: dict[str, int] = ONE
+    two: dict[str, int] = TWO
+    three: dict[str, int] = THREE
+    count: int = COUNT
+    login: Login = Login(pin="a")
+"""
+
+
+def test_a_default_that_may_differ_at_each_start_refuses_no_restart():
+    assert literal_defaults(with_source(CHANGING)) == {"fixed"}
 
 
 def test_a_new_field_of_a_record_is_no_edit_of_a_default(caplog):

@@ -6,6 +6,7 @@ import ast
 import inspect
 import sys
 import textwrap
+from collections.abc import Hashable
 from contextlib import suppress
 from enum import Enum, EnumType
 from functools import lru_cache
@@ -18,6 +19,10 @@ from raft.objects.durable.reader.source import last_name
 _OF_LITERALS: Final = frozenset(
     "Decimal UUID date datetime timedelta ZoneInfo list tuple set frozenset deque dict defaultdict "
     "OrderedDict Counter int float str".split()
+)
+_KEEP_ORDER: Final = ("list", "tuple", "deque", "str")
+_MUTATORS: Final = frozenset(
+    "add append clear discard extend insert pop remove setdefault sort update".split()
 )
 _FIELDS: Final = ("field", "ib", "Field")
 _HOOKS: Final = ("__init__", "__new__", "__post_init__", "__attrs_post_init__", "model_post_init")
@@ -96,6 +101,9 @@ def _is_literal_call(call: ast.Call, owner: Any) -> bool:
             return _is_literal(factory.body, owner)
         default = ast.Call(factory, [], []) if factory else named.get("default", first)
         return default is not None and _is_literal(default, owner)
+    if name in _KEEP_ORDER and not isinstance(first, ast.List | ast.Tuple | ast.Constant | None):
+        # Its argument may be a set, whose order differs in each process.
+        return False
     given = *call.args[name == "defaultdict" :], *named.values()
     is_pure = name in _OF_LITERALS or _is_plain_class(getattr(_module_of(owner), name, None))
     return is_pure and all(_is_literal(each, owner) for each in given)
@@ -103,7 +111,8 @@ def _is_literal_call(call: ast.Call, owner: Any) -> bool:
 
 def _is_plain_class(cls: object) -> bool:
     """Return whether `cls` is a class whose instances have only their arguments and literals."""
-    if not isinstance(cls, type):
+    # In a pydantic schema, such a type stands for a validator, even one in an annotation.
+    if not isinstance(cls, type) or "'function-" in str(vars(cls).get("__pydantic_core_schema__")):
         return False
     own = [it for it in cls.__mro__ if it.__module__.partition(".")[0] not in _LIBRARIES]
     methods = (it for each in own for it in _statements(each) if isinstance(it, ast.FunctionDef))
@@ -121,12 +130,30 @@ def _is_constant(name: str, owner: Any) -> bool:
         case [] if isinstance(owner, type):
             return _is_constant(name, _module_of(owner))
         case [ast.Assign([ast.Name()], value) | ast.AnnAssign(value=ast.expr() as value)]:
-            return _is_literal(value, owner)
+            return _is_literal(value, owner) and not _may_change(name, owner)
         case [ast.ImportFrom(module, names, level)]:
             source = sys.modules.get(resolve_name("." * level + (module or ""), owner.__package__))
             return any(
                 _is_constant(it.name, source) for it in names if (it.asname or it.name) == name
             )
+    return False
+
+
+def _may_change(name: str, owner: Any) -> bool:
+    """Return whether a class or module may rebind a constant, or fill it after its assignment."""
+    is_mutable = not isinstance(vars(owner).get(name), Hashable)
+    for statement in _statements(owner):
+        for node in ast.walk(statement):
+            match node:
+                case ast.Global(names) if name in names:
+                    return True
+                case ast.Subscript(ast.Name(id), ctx=ast.Store() | ast.Del()) if id == name:
+                    return True
+                case ast.Attribute(ast.Name(id), method) if id == name and method in _MUTATORS:
+                    return True
+                # A call that is a statement of its own, as in `load(SETTINGS)`, has an effect.
+                case ast.Name(id) if id == name and is_mutable and isinstance(statement, ast.Expr):
+                    return True
     return False
 
 

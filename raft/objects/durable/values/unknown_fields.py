@@ -1,8 +1,8 @@
 """Keeps the stored fields that this release lacks, or fails the command that would drop them.
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
-that it replaces under the same key or dict key. A record in a field of another record has no key,
-so it must equal its predecessor, or the command fails. If a command replaces all items of a list,
+that it replaces under the same key of a table. A record within another record, also as the value of
+a dict, must equal its predecessor, or the command fails. If a command replaces all items of a list,
 each gets those of an equal former one. If it has read records of a class with newer fields, that
 needs an equal list whose former items are stored nowhere else. Elsewhere, a copy cannot be told
 from a new record for certain. So a command fails if it stores a new record, and
@@ -181,7 +181,7 @@ class UnknownFields:
     def _compare_nested(self, converter: Record, record: Any, old: dict[str, Any]) -> None:
         """Note the fields of `record` whose new records differ from those that they replace."""
         for name, at, inner, _ in converter.slots:
-            if maps := self._inherited.intersection(map(id, _keyless_maps(inner, old.get(at)))):
+            if maps := self._inherited.intersection(map(id, _nested_maps(inner, old.get(at)))):
                 value = record[name] if isinstance(record, dict) else getattr(record, name)
                 with suppress(ValueTypeError):
                     if _known_part(inner, value) == _known_part(
@@ -319,17 +319,20 @@ def _newer_in(converter: Record, plain: dict[str, Any]) -> str:
     )
 
 
-def _keyless_maps(converter: Converter | None, plain: Any) -> Iterator[Any]:
-    """Yield the maps of the records in a stored value, except for those in lists and dicts."""
+def _nested_maps(converter: Converter | None, plain: Any) -> Iterator[Any]:
+    """Yield the maps of the records in a stored value, except for those in lists."""
     if isinstance(converter, Union):
         converter, plain = converter.member_of(plain)
     if isinstance(converter, Record) and type(plain) is dict:
         yield plain
         for each in converter.slots:
-            yield from _keyless_maps(each.converter, plain.get(each.stored_name))
+            yield from _nested_maps(each.converter, plain.get(each.stored_name))
     elif converter is not None and converter.kind == "tuple" and type(plain) is list:
         for item, part in zip(converter.items, plain, strict=False):
-            yield from _keyless_maps(item, part)
+            yield from _nested_maps(item, part)
+    elif converter is not None and converter.kind == "dict" and type(plain) is dict:
+        for part in plain.values():
+            yield from _nested_maps(converter.items[1], part)
 
 
 def _known_part(converter: Converter, value: object) -> bytes:
