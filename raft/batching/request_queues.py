@@ -5,9 +5,9 @@ requests of one reactor turn that have the same timeout, up to a size limit. A b
 *waiting*, then *sent*. It is then either answered, or *returned* to the queue for a retry.
 
 These queues never retry a request that may have had an effect, so they always may retry a read.
-Writes must also keep their order. A returned batch of writes is therefore resent only after every
-later batch has been answered, and only if no later batch may have reached the log. Otherwise the
-returned batch fails. Writes in a session can always be retried, and have their own queue in
+Writes must also keep their order. So a returned batch of writes waits for the answers to all later
+batches. It is resent if those were all refused too, and fails if one of them may have reached the
+log. Writes in a session can always be retried, and have their own queue in
 `raft.batching.session_writes`.
 """
 
@@ -66,8 +66,8 @@ class Hooks:
 
     Attributes:
         begin: creates a batch with a timeout in seconds, and arranges for `send` to be called.
-        refused: called with the error and the link of each returned batch. The owner calls `send`
-            when the batch may be resent.
+        refused: called with the error and the connection (`BatchLink`) of each returned batch. The
+            owner calls `send` when the batch may be resent.
         delivered: called when a node has answered a batch, in whole or in part.
         wake: requests a call of `send` at the end of this turn.
         filled: called with a queue whose open batch is large enough to send. The owner may then

@@ -242,7 +242,7 @@ def _append_next_step(server: Server, leader: Leader, configuration: Configurati
     leader.catching_up.clear()
     leader.blocked_since = math.inf
     index = server.append_configuration(configuration)
-    replication.advance(server)
+    replication.advance_commit_index(server)
     return index
 
 

@@ -86,7 +86,7 @@ def an_older_terms_entry_commits_by_counting(patch: pytest.MonkeyPatch) -> None:
             if agreed > server.commit_index:
                 server.commit_to(int(agreed))
 
-    patch.setattr(replication, "advance", advance)
+    patch.setattr(replication, "advance_commit_index", advance)
 
 
 @injected("I2")
@@ -437,7 +437,7 @@ def a_leader_counts_itself_after_its_removal(patch: pytest.MonkeyPatch) -> None:
             if reached > server.commit_index and server.log.term_at(reached) == server.current_term:
                 server.commit_to(reached)
 
-    patch.setattr(replication, "advance", advance)
+    patch.setattr(replication, "advance_commit_index", advance)
 
 
 @injected("I8", "I15")

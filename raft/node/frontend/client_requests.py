@@ -92,8 +92,8 @@ class ClientRequests:
 
     Attributes:
         take: queues a batch of queries, or refuses it; it is `Routing.read_batch`.
-        only_queues: returns whether a command only joins a queue of waiters, and so may wait for
-            the next command's fsync. It is None unless the state machine can tell.
+        only_queues: returns whether a command would only queue, as for a lock that is taken. Such a
+            command is not urgent, and can share a later fsync. None if the machine cannot tell.
         may_read_locally: returns whether the node has a state from which to answer local reads.
     """
 

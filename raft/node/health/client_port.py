@@ -1,10 +1,10 @@
 """Detects that clients cannot reach the leader, although its peers can.
 
 The leader cannot notice this, but a follower can: it redirects the same clients again and again.
-That follower then dials the leader's client address itself, and reports a failure. The failure
-alone proves little, because a firewall may block the client ports only between the nodes. So the
-follower also dials a third member, and the leader believes the report only if no new client has
-connected to it for some seconds.
+That follower then dials the leader's client address itself, and reports a failure. But a firewall
+may block the client ports only between the nodes. To rule that out, the follower checks that it can
+reach a third member's client port. In addition, the leader ignores the report while new clients are
+still connecting to it.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ class ClientPortCheck:
 
     Attributes:
         counters: the counters of this node's client port.
-        arrivals: returns how many clients have reached that port. Clients that the connection limit
-            has refused count too, because any other leader would reach that limit as well.
+        arrivals: returns how many clients have reached that port. Clients over the connection limit
+            count too: a transfer would not help them, since the next leader would be as full.
         failed_forwards: returns how often this node could not connect to forward a request.
         leader_address: returns the leader's client address, or "".
         is_conclusive: whether this node reached a third member's port after the leader's had

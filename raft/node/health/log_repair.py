@@ -1,4 +1,4 @@
-"""Records that the leader has resent the entries which a damaged log had lost [RULES D1]."""
+"""Ends the repair of this node's damaged log, once it has its lost entries again [RULES D1]."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ PERIOD_SECONDS: Final = 1.0
 
 @define(eq=False)
 class DirectoryWatch:
-    """Makes the storage look for its files, and logs when they are lost and when they return.
+    """Checks that the storage's files exist, and logs when they vanish or are moved back.
 
     Attributes:
         due: the time of the next `check`.

@@ -1,4 +1,4 @@
-"""Measures a node's latencies: as histograms for metrics, and by second for `SlowLeader`."""
+"""Measures a node's latencies: histograms for metrics, and a sample a second for `SlowLeader`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ class Measurements:
 
     Attributes:
         disk: for each recent second, the median fsync time, or the wait for an unfinished fsync.
-        reactor: for each recent second, the longest stall that could justify a leadership transfer.
+        reactor: for each recent second, the longest stall. Slow queries do not count, because they
+            would stall the next leader too.
     """
 
     commits: deque[float]

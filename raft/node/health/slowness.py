@@ -1,4 +1,4 @@
-"""Logs and counts delays that come close to the election timeout, to explain lost leaders.
+"""Logs and counts delays near the election timeout, so that an operator can explain elections.
 
 There are four kinds. A *stall* is a period in which the reactor did not run, which shows as a late
 timer or a long turn. The other three are a slow write to the disk, a connected member that does not

@@ -1,9 +1,9 @@
 """Detects a partial partition: a voter that is up, but is not connected with this node both ways.
 
-Writes still work while the leader reaches both nodes. But if the leader stopped, the two could not
-elect each other. This happens after a restart, while the other voter's DNS cache still has the
-node's old address. So a restarted node is not ready until it is connected, which pauses a rolling
-deploy.
+Suppose that two followers each reach the leader, but not each other. Writes still work, but if the
+leader stopped, neither could get the other's vote. This happens after a restart, while the other
+voter's DNS cache still has the node's old address. So a restarted node is not ready until it is
+connected, which pauses a rolling deploy.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Hashes the program's files, so that a start can tell whether the code has changed.
 
-Unchanged code lets a start replay and verify less of the log. A false "changed" only costs time, so
-the hash covers all loaded modules, instead of guessing which of them the state machine uses.
+New code must replay the log to verify its results, while unchanged code can skip the entries that
+the restart snapshot covers. A false "changed" only costs time, so the hash covers all loaded
+modules, instead of guessing which of them the state machine uses.
 """
 
 from __future__ import annotations

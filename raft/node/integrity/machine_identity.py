@@ -19,7 +19,7 @@ class MachineIdentity(msgspec.Struct, array_like=True, frozen=True):
     """Which state machine has written a log.
 
     Attributes:
-        kind: `BUILT_IN`, `CLASS` for any replicated class, or `HAND_WRITTEN`.
+        kind: `BUILT_IN`, `CLASS` for any `Durable` class, or `HAND_WRITTEN`.
         name: its `machine_name`, if it has one.
         class_name: the name of a hand-written class without its module, or "" if it is unknown.
         has_data: whether it has accepted a command.

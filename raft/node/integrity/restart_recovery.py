@@ -1,9 +1,10 @@
 """Handles a restart after an unresolved divergence [RULES V9].
 
 A nondeterministic command makes the replay produce another digest, which normally aborts the start.
-But the cluster may have restored a backup meanwhile, which makes the old state irrelevant. So the
-node replicates without applying. It resumes if it receives that restore or a snapshot, and
-otherwise fails once it has caught up with the leader.
+But the cluster may have restored a backup meanwhile, which makes the old state irrelevant. So if a
+divergence was unresolved when the node stopped, it starts anyway, and replicates without applying.
+It resumes if it receives that restore or a snapshot, and otherwise fails once it has caught up with
+the leader.
 """
 
 from __future__ import annotations
@@ -35,8 +36,7 @@ class RestartRecovery:
     Attributes:
         leader_commit: returns the highest commit index that a leader has announced.
         is_recorded: whether the directory has the marker file `disputed`.
-        refusal: the postponed error of the start. It is set exactly while this class pauses the
-            node.
+        refusal: the error that would have aborted the start. It is None unless the node is paused.
     """
 
     context: NodeContext

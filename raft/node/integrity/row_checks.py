@@ -6,8 +6,9 @@ after a node has started. At that entry, each node opens a read transaction, com
 in a thread, and sends it in its health reports.
 
 A node whose checksum differs from the majority's has diverged, provided that a node of that
-majority runs the same SQLite version [RULES V6]. Two versions can read the same file differently: a
-row does not store the default of a column that was added later, so each version computes it.
+majority runs the same SQLite version [RULES V6]. Nodes with different versions may get different
+rows from equal files, for example because SQLite computes the default of an added column each time
+that it reads an older row.
 """
 
 from __future__ import annotations

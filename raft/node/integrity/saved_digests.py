@@ -150,8 +150,8 @@ def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bo
 class SavedDigestWriter:
     """Keeps the saved digest of a running node current, in a thread and without fsync.
 
-    A state machine on disk does not replay its log at a start. Its digest is saved anyway, to check
-    a different state machine that is later started in the same directory.
+    A state machine on disk does not replay its log at a start. Its digest is saved anyway: if
+    another class is later started in this directory, that class must replay to the digest.
 
     Attributes:
         due: the earliest time for the next `write`, which is needed only if entries were applied.

@@ -4,10 +4,10 @@ The digest covers only results, so states can differ unnoticed. After a member h
 all running members have the same code, the leader appends a *marker*: an entry at which each node
 takes a snapshot and reports its checksum.
 
-"The same code" is judged by `release_digest`, which sees only the modules of the state machine's
-class, so a deploy may still be in progress. A difference is therefore reported only if two
-comparisons in a row show it, with no restart between them. No node stops, because after a change of
-the code, the majority is as likely to be wrong as the minority.
+Nodes compare only the source of the state machine's own modules, so they can seem to have the same
+code in the middle of a deploy. A difference is therefore reported only if two comparisons in a row
+show it, with no restart between them. Unlike in V1, no node stops: each node has replayed a
+different part of its log with the changed code, so the majority may be wrong too.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Tracks the writes to storage until they are durable.
 
 A *ticket* is the serial number of a write. Writes complete in order, so one ticket confirms all
-earlier writes. The core numbers its saves, but the node also writes snapshot markers, so the
-storage has its own tickets, and this module translates them into the core's tickets.
+earlier writes. The core and the storage count separately, because the storage also writes a record
+for each completed snapshot. This module translates the storage's tickets into the core's.
 """
 
 from __future__ import annotations

@@ -44,8 +44,8 @@ class PendingSession:
     """The in-flight batches of one client session, in the order of their sequence numbers.
 
     Attributes:
-        end: one more than the highest sequence number that is queued or appended without a gap. A
-            batch that begins at or below it is in order. A refusal lowers it.
+        end: the next sequence number that is expected. A batch that begins above it has arrived
+            early, and must wait. A refusal lowers it.
         pending: the batches that are queued or appended, in order of arrival.
         early: the batches that are waiting for lower sequence numbers.
         has_gap: whether a refusal may have left queued batches without their predecessor.

@@ -36,8 +36,9 @@ class Writes:
     """A node's pending batches of writes.
 
     A batch is `queued` until the next turn, `proposed` while the core steps, and then `appended`.
-    Invariant: a batch is in at most one of these three and `replaced`. If an appended batch times
-    out, its caller is answered, but the batch stays in `appended` until it is applied.
+    It moves to `replaced` if another leader overwrites its entries. Invariant: a batch is in at
+    most one of these four collections. If an appended batch times out, its caller is answered, but
+    the batch stays in `appended` until it is applied.
     """
 
     answers: Answers

@@ -26,7 +26,7 @@ _SAFE_TO_RETRY = (Kind.REGISTER, Kind.KEEP_ALIVE, Kind.SESSION_COMMAND)
 
 @frozen
 class LaggingLeader:
-    """Provides the three callbacks with which an `UnfitLeader` carries out this rule."""
+    """Detects the backlog, and finds a voter without one. `UnfitLeader` times the transfer."""
 
     context: NodeContext
     pending: PendingRequests

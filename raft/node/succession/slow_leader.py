@@ -1,8 +1,8 @@
 """Transfers the leadership away from a leader that is slow, but not slow enough to be deposed.
 
 Such a leader delays all requests. It transfers only if its disk or reactor has been slow for
-several seconds, and another voter is healthy. The load itself may make every leader slow, so each
-node doubles its wait before it transfers again.
+several seconds, and another voter is healthy. The load itself may make every leader slow. So after
+a transfer, a node makes no further transfer for a minute, and that pause doubles each time.
 """
 
 from __future__ import annotations

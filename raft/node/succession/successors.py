@@ -5,9 +5,9 @@ A *good successor* meets all these conditions, of which the first is the most im
 1. It has no fault that would keep it from serving clients; see `Outages.can_lead`.
 2. It is not stopping, and is connected to every voter that the leader reaches.
 3. It answers the leader, and has caught up with the log.
-4. Its indexes work, and it runs no migration, if the state machine is a `Durable` class.
+4. With a `Durable` class, it runs no migration, and has not failed to build an index of a table.
 5. It runs the same release of the application as most voters, or as the leader if no release has a
-   majority. `_is_ahead_of_small_hosts` makes one exception during a deploy.
+   majority. A newer release is accepted too if the old one is left only on voters of priority 0.
 6. Its clock agrees with those of most voters.
 7. It is ready, and not slow.
 
@@ -40,7 +40,7 @@ _UNREACHABLE: Final = "it is unreachable"
 
 
 class Obstacles(NamedTuple):
-    """Why a voter is not a good successor, the gravest reason first. Each is a clause, or ""."""
+    """Why a voter is not a good successor, gravest first. Each field is a message's text, or ""."""
 
     fault: str = ""
     unable: str = ""

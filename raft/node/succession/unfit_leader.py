@@ -34,9 +34,9 @@ class UnfitLeader:
         fault: returns why this node cannot serve as the leader, or "".
         can_lead: returns whether another voter can serve, according to its reports.
         transfer: transfers leadership to a node, with a timeout in seconds.
-        first_seconds: see `FIRST_SECONDS`.
-        is_urgent: whether clients suffer from the fault. If not, the node stays on the fast path
-            during the wait, and logs the transfer without a warning.
+        first_seconds: how long the fault must last before the first transfer.
+        is_urgent: whether clients suffer from the fault. If so, the node checks the fault after
+            every turn, and logs the transfer as a warning.
     """
 
     context: NodeContext

@@ -58,7 +58,7 @@ Save = tuple[int, HardState | None, int | None, int, int, bytes]
 
 @frozen
 class MarkSave:
-    """A queued request to write a snapshot mark, with the arguments of `mark_snapshot`."""
+    """A queued call of `mark_snapshot`, which records in the log that a snapshot is complete."""
 
     ticket: int
     index: int
