@@ -110,8 +110,8 @@ def test_what_is_under_way_when_the_process_dies_is_in_the_history(tmp_path: Pat
     script = (
         "import os, sys\n"
         "from twisted.internet.defer import Deferred, succeed\n"
-        "from raft.client.recording import Recording\n"
-        "recording = Recording(sys.argv[1])\n"
+        "from raft.client.recording import HistoryWriter\n"
+        "recording = HistoryWriter(sys.argv[1])\n"
         "recording.command(['set', 'k', 1], succeed(None))\n"
         "recording.command(['set', 'k', 2], Deferred())\n"
         f"os.kill(os.getpid(), {int(signal.SIGKILL)})\n"

@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from raft.errors import Timeout
-from raft.node.parts import frontend
+from raft.node.frontend import client_service
 
 
 @pytest.mark.raft_cluster(nodes=1)
@@ -14,7 +14,7 @@ def test_a_client_does_not_use_another_cluster_that_it_met_during_its_start(
     client, ids = raft_cluster.client(), iter([""])
     raft_cluster.run(client.write(["set", "a", 1]))
     monkeypatch.setattr(
-        frontend,
+        client_service,
         "evolve",
         lambda it, **more: (
             evolve(it, **more | {"cluster_id": next(ids, "other")})

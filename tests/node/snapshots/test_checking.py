@@ -209,7 +209,7 @@ async def test_the_log_is_compacted_at_a_bound_and_the_problem_stays(nodes, monk
     node = await started(nodes, Forgets(), bounds=Bounds(snapshot_entries=5))
     for _ in range(7):
         await node.write("a")
-    await until(lambda: node.components.snapshots.policy.is_in_doubt)
+    await until(lambda: node.components.snapshots.policy.has_failed_verification)
     assert not node.status()["snapshot_index"]
     if bound == "periods":
         for _ in range(5 * policy.KEPT_PERIODS):
