@@ -213,7 +213,10 @@ def test_every_problem_is_shown_and_names_stay_text(shared: ProcessCluster) -> N
 
 def test_the_application_is_shown_without_its_rows(make_cluster: Any, tmp_path: Path) -> None:
     name = "<img src=x onerror=alert(1)>"
-    settings = {"machine_path": str(Path(__file__).parents[1] / "ops"), "election_timeout": 2.0}
+    settings = {
+        "machine_path": str(Path(__file__).parents[1] / "objects/ops"),
+        "election_timeout": 2.0,
+    }
     cluster = make_cluster(size=2, machine="shop:Shop", settings=settings)
     cluster.start_processes()
     path, program = str(tmp_path / "backup"), Path(sys.executable).with_name("raft")

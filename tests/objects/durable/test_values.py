@@ -164,7 +164,7 @@ EXACT = {
 @pytest.mark.parametrize("hint", EXACT)
 def test_a_value_comes_back_the_same_as_argument_row_result_and_json(hint):
     release = release_for(hint)
-    node = release.machine.served.fields[0].node
+    node = release.machine.served.fields[0].converter
     for code in EXACT[hint]:
         value = release.value(code)
         as_json = json.loads(json.dumps(to_json(node, value), allow_nan=False))
