@@ -7,7 +7,12 @@ import re
 
 import pytest
 
-MISSING = re.compile(r"No module named \\?'(raft|tests)\.(objects|coordination|sqlite|tools)\b")
+ADD_ON = "(objects|coordination|sqlite|tools)"
+MISSING = re.compile(
+    rf"No module named \\?'(raft|tests)\.{ADD_ON}\b|cannot import name '{ADD_ON}' from 'raft'"
+    # A file of tests whose import has failed stays in `sys.modules`, without its names.
+    r"|cannot import name '\w+' from 'tests\."
+)
 
 
 def skip_if_missing(report):

@@ -27,6 +27,13 @@ pytestmark = [pytest.mark.integration, pytest.mark.no_fork]
 
 ADD_ONS = "objects", "coordination", "sqlite", "tools"
 TESTS = Path(__file__).parents[1]
+INVENTORIES = (
+    "tests/compat/test_offered.py",
+    "tests/ops/test_deploy.py::test_every_metric_that_a_file_names_exists",
+    "tests/ops/test_problems.py::test_the_manual_has_a_remedy_for_each_problem",
+    "tests/repository",
+)
+"""These tests compare lists of the whole product, so they miss the add-ons."""
 TALLY = """
 import importlib.util
 from zope.interface import implementer
@@ -98,7 +105,8 @@ def test_the_quick_tests_of_the_raft_part_pass_without_the_add_ons(
         shutil.copy(each, tmp_path)
     delete(tmp_path / "tests", ADD_ONS)
     command = [sys.executable, "-m", "pytest", "-q", "-m", "quick", "-p", "tests.without_add_ons"]
-    run = subprocess.run([*command, "--tb=short"], cwd=tmp_path, capture_output=True, text=True)
+    command += ["-n", "2", "--tb=short", *(f"--deselect={each}" for each in INVENTORIES)]
+    run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert run.returncode == 0, run.stdout[-20_000:] + run.stderr
     # If the Raft part needed an add-on, most tests would be skipped.
     assert int(re.findall(r"(\d+) passed", run.stdout)[-1]) > 4000
