@@ -3,6 +3,7 @@
 import gc
 import math
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from decimal import Decimal
@@ -13,6 +14,8 @@ import pytest
 
 from raft.errors import BadCommand, BadConfiguration, CommandError, CommandFailed
 from raft.objects import BlockingProxy
+from raft.objects.durable import base
+from raft.objects.durable.methods import plan
 from raft.testing import InProcessCluster, SimCluster
 from tests.objects.durable.bench import Bench
 from tests.objects.durable.releases import HEAD
@@ -23,7 +26,7 @@ def module_from(source):
     return load(f"{HEAD}import functools, math\n{source}")
 
 
-def converter_of(source):
+def node_of(source):
     return Bench(module_from(source).App)
 
 
@@ -66,11 +69,11 @@ def totals(node, *names):
 
 
 def test_an_inner_command_is_undone_and_super_works_and_a_field_cannot_be_deleted():
-    node = converter_of(BANK)
+    node = node_of(BANK)
     assert totals(node, "try_to_pay", "add") == [100, 110]
     with pytest.raises(CommandFailed, match="AttributeError"):
         node.write(["delete"])
-    assert totals(converter_of(BANK.replace("super().add()", "Base.add(self)")), "add") == [10]
+    assert totals(node_of(BANK.replace("super().add()", "Base.add(self)")), "add") == [10]
 
 
 DECORATED = """
@@ -101,13 +104,13 @@ DOUBLED = "@command\n    @Doubled\n    def add(self) -> None: self.money += 1"
     ids=["object", "override"],
 )
 def test_a_wrapper_that_copies_attributes_runs(add):
-    node = converter_of(DECORATED % ("function", f"{add}\n    alias = add"))
+    node = node_of(DECORATED % ("function", f"{add}\n    alias = add"))
     assert totals(node, "add", "alias") == ([2, 6] if add == DOUBLED else [7, 7])
 
 
 @pytest.mark.parametrize(("add", "money"), [(DOUBLED, 2), ("add = command(Base.add)", 1)])
 def test_a_decorator_with_a_name_and_a_command_that_is_marked_again_work(add, money):
-    assert totals(converter_of(DECORATED % ("wrapped", add)), "add") == [money]
+    assert totals(node_of(DECORATED % ("wrapped", add)), "add") == [money]
 
 
 def test_super_that_attrs_has_repaired_through_a_decorator_object_works():
@@ -116,12 +119,12 @@ def test_super_that_attrs_has_repaired_through_a_decorator_object_works():
         "    def __getattr__(self, name): return getattr(self.inner, name)\n"
     )
     source = f"{forwarder}{BANK}    @Forward\n    def helper(self): return super().__repr__()\n"
-    assert totals(converter_of(source), "add") == [10]
+    assert totals(node_of(source), "add") == [10]
 
 
 def test_super_that_attrs_has_repaired_works():
     source = f"{BANK}    def helper(self):\n        return super().__repr__()\n"
-    assert totals(converter_of(source), "add") == [10]
+    assert totals(node_of(source), "add") == [10]
 
 
 def test_a_second_name_equals_the_method_and_shares_its_attributes():
@@ -144,7 +147,7 @@ def test_the_second_name_of_a_command_has_the_attributes_that_a_decorator_has_se
 
 
 def test_a_second_name_in_a_proxy_class_calls_the_method_that_it_stands_for():
-    node, kind = converter_of(BANK), module_from(BANK).App
+    node, kind = node_of(BANK), module_from(BANK).App
     proxy = type("Remote", (BlockingProxy, kind), {"pay": kind.add, "more": kind.add})(node)
     proxy.pay()
     proxy.more()
@@ -152,7 +155,7 @@ def test_a_second_name_in_a_proxy_class_calls_the_method_that_it_stands_for():
 
 
 def test_a_second_name_in_an_unrelated_class_calls_the_method_that_it_stands_for():
-    node, kind = converter_of(BANK), module_from(BANK).App
+    node, kind = node_of(BANK), module_from(BANK).App
     actions = type("Actions", (), {"pay": kind.add, "more": kind.add})
     proxy = type("Remote", (actions, BlockingProxy, kind), {})(node)
     proxy.pay()
@@ -166,18 +169,18 @@ def test_a_command_that_is_overridden_without_its_decorator_is_named():
         "    def add(self):\n        super",
     )
     with pytest.raises(BadConfiguration, match=r"App\.add.*write @command"):
-        proxy_of(source, converter_of(source))[0].add()
+        proxy_of(source, node_of(source))[0].add()
 
 
 def test_a_proxy_can_be_the_spec_of_a_mock():
-    proxy, _ = proxy_of(BANK, converter_of(BANK))
+    proxy, _ = proxy_of(BANK, node_of(BANK))
     mock = create_autospec(proxy)
     mock.add()
     assert mock.add.call_count == 1
 
 
 def test_a_subclass_of_a_proxy_may_have_attributes_with_ordinary_names():
-    node = converter_of(BANK)
+    node = node_of(BANK)
     proxy, _ = proxy_of(BANK, node)
     proxy._result = proxy._operation = proxy._finishing = "its own"
     proxy.add()
@@ -194,7 +197,7 @@ def test_a_proxy_calls_the_wrapper_of_a_simulated_cluster():
 
 @pytest.mark.parametrize("slots", [False, True])
 def test_a_field_overrides_a_cached_property(slots):
-    node = converter_of(
+    node = node_of(
         "class Limits:\n    @functools.cached_property\n    def size(self): return 1\n"
         f"@define(slots={slots})\nclass App(Limits, Durable):\n    size: int = 1\n"
         "    @command\n    def grow(self) -> None: self.size += 1\n"
@@ -204,7 +207,7 @@ def test_a_field_overrides_a_cached_property(slots):
 
 @pytest.mark.parametrize("decorator", ["", "@define\n"])
 def test_no_deleter_of_a_property_that_overrides_a_cached_one_runs(decorator):
-    node = converter_of(
+    node = node_of(
         f"{decorator}class Base(Durable):\n"
         "    @functools.cached_property\n    def size(self): return self.count\n"
         "@define\nclass App(Base):\n    count: int = 0\n"
@@ -216,7 +219,7 @@ def test_no_deleter_of_a_property_that_overrides_a_cached_one_runs(decorator):
 
 
 def test_a_second_name_of_a_field_is_no_cache():
-    node = converter_of(
+    node = node_of(
         "@define\nclass App(Durable):\n    count: int = 0\n"
         "    @functools.cached_property\n    def rate(self): return 3\n"
         "    @command\n    def add(self) -> None: self.count += self.rate\n"
@@ -226,7 +229,7 @@ def test_a_second_name_of_a_field_is_no_cache():
 
 
 def test_a_cached_property_may_store_its_value_under_the_name_of_its_function():
-    node = converter_of(
+    node = node_of(
         "class cached_property:\n    def __init__(self, func): self.func = func\n"
         "    def __get__(self, instance, owner):\n"
         "        if instance is None: return self\n"
@@ -240,7 +243,7 @@ def test_a_cached_property_may_store_its_value_under_the_name_of_its_function():
 
 
 def test_a_class_may_delegate_unknown_attributes_to_a_field():
-    node = converter_of(
+    node = node_of(
         "@dataclasses.dataclass(frozen=True)\nclass Settings:\n    rate: int = 3\n"
         "@define\nclass App(Durable):\n    settings: Settings = Settings()\n"
         "    def __getattr__(self, name): return getattr(self.settings, name)\n"
@@ -250,7 +253,7 @@ def test_a_class_may_delegate_unknown_attributes_to_a_field():
 
 
 def test_a_default_may_have_an_attribute_named_factory():
-    node = converter_of(
+    node = node_of(
         "@frozen\nclass Site:\n    factory: str = 'Berlin'\n"
         "@define\nclass App(Durable):\n    site: Site = Site()\n"
     )
@@ -289,7 +292,7 @@ class App(Durable):
 )
 @pytest.mark.parametrize("given", [None, math.inf, -math.inf])
 def test_a_method_gets_the_arguments_that_the_caller_gave(method, nodes, given):
-    proxy, module = proxy_of(CALLS, converter_of(nodes))
+    proxy, module = proxy_of(CALLS, node_of(nodes))
     assert getattr(proxy, method)(module.Rule(given), given) == repr((given, given))
 
 
@@ -305,7 +308,7 @@ class App(Durable):
     @command
     def place(self, order: Order) -> bool: return order.tags is Tagged.tags
 """
-    proxy, module = proxy_of(source, converter_of(source))
+    proxy, module = proxy_of(source, node_of(source))
     assert proxy.place(module.Order()) is False
 
 
@@ -322,7 +325,7 @@ class App(Durable):
     def find(self, readings: dict[{kind}, int]) -> dict[{kind}, int]:
         return {{KEY: readings.get(KEY, 0)}}
 """
-    proxy, module = proxy_of(source, converter_of(source))
+    proxy, module = proxy_of(source, node_of(source))
     assert proxy.find({module.KEY: 7}) == {module.KEY: 7}
 
 
@@ -333,12 +336,12 @@ def test_a_proxy_takes_a_dict_with_a_decimal_for_a_record_with_a_hook():
         "    def __post_init__(self): pass\n@define\nclass App(Durable):\n"
         "    @command\n    def send(self, bill: Bill) -> Decimal: return bill.amount\n"
     )
-    proxy, module = proxy_of(source, converter_of(source))
+    proxy, module = proxy_of(source, node_of(source))
     assert proxy.send({"amount": module.Decimal(1)}) == 1
 
 
 def test_the_cached_property_of_another_library_lasts_for_one_call():
-    node = converter_of("""
+    node = node_of("""
 class cached_property:
     def __init__(self, func): self.func = func
     def __get__(self, instance, owner):
@@ -359,12 +362,12 @@ def test_a_class_with_slots_may_have_a_second_base_class_with_fields():
     source = "@define\nclass Counting(Durable):\n    count: int = 0\n"
     source += "@define\nclass App(Counting, Durable):\n    @command\n"
     source += "    def later(self) -> None: self.start_timer('t', self.count, self.later)"
-    (node := converter_of(source)).write(["later"])
+    (node := node_of(source)).write(["later"])
     assert node.machine.timer_counts() == (1, 0)
 
 
 def test_the_base_adds_no_attrs_field_and_keeps_the_hash_and_the_chain_of_inits():
-    node = converter_of("""
+    node = node_of("""
 import attrs
 class Logged:
     def __init__(self): self._log = ("made",)
@@ -381,7 +384,7 @@ class App(Durable, Logged):
 
 
 def test_a_command_can_recurse_deeply():
-    node = converter_of("""
+    node = node_of("""
 class App(Durable):
     @command
     def descend(self, levels: int) -> int:
@@ -399,7 +402,7 @@ class App(Durable):
     @command
     def triple(self, line: Line) -> Decimal: return line.price * 3
 """
-    proxy, module = proxy_of(source, converter_of(source))
+    proxy, module = proxy_of(source, node_of(source))
     assert proxy.triple(module.Line(Decimal(1))) == 3
 
 
@@ -425,7 +428,7 @@ class App(Durable):
     @command
     def both(self) -> dict[{kind}, int]: return BOTH
 """
-    proxy, module = proxy_of(source, converter_of(source))
+    proxy, module = proxy_of(source, node_of(source))
     assert proxy.count(dict([next(iter(module.BOTH.items()))])) == 1
     with pytest.raises(BadCommand, match=r"count\(\): given"):
         proxy.count(module.BOTH)
@@ -454,16 +457,16 @@ class App(Durable):
 
 
 def test_a_result_that_was_stored_and_then_changed_is_returned_as_changed():
-    assert converter_of(ROWS).proxy.sort() == (1, 2)
+    assert node_of(ROWS).proxy.sort() == (1, 2)
 
 
 @pytest.mark.parametrize("is_deep", [False, True])
 def test_a_copy_of_a_table_is_no_part_of_the_state(is_deep):
-    assert converter_of(ROWS).proxy.move(is_deep) == ([1, 2], [])
+    assert node_of(ROWS).proxy.move(is_deep) == ([1, 2], [])
 
 
 def test_a_restore_shows_the_former_rows_until_it_has_all_new_ones():
-    (node := converter_of(ROWS)).proxy.fill()
+    (node := node_of(ROWS)).proxy.fill()
     next(rows := iter(node.instance.rows))
     counts = [len(node.instance.rows) for _ in node.machine.restoring(iter([node.state()]))]
     assert (set(counts), len(counts) > 10) == ({1000}, True)
@@ -473,13 +476,33 @@ def test_a_restore_shows_the_former_rows_until_it_has_all_new_ones():
 
 def test_threads_can_make_the_first_proxies_of_a_class_at_once(request):
     source = ROWS + "".join(f"    @command\n    def put{n}(self) -> None: ...\n" for n in range(20))
-    node = converter_of(source)
+    node = node_of(source)
     request.addfinalizer(partial(sys.setswitchinterval, sys.getswitchinterval()))
     sys.setswitchinterval(1e-5)
     with ThreadPoolExecutor(8) as pool:
         for _ in range(10):
             remote = type("Remote", (BlockingProxy, module_from(source).App), {})
             assert [each.put19() for each in list(pool.map(remote, [node] * 8))] == [None] * 8
+
+
+def test_only_one_of_several_threads_examines_a_new_class(monkeypatch):
+    """The examination adds members to the class, so a second thread could not iterate over them."""
+    node, examined = node_of(ROWS), []
+
+    def slowly(function):
+        def examine(kind):
+            examined.append(function.__name__)
+            time.sleep(0.01)
+            return function(kind)
+
+        return examine
+
+    remote = type("Remote", (BlockingProxy, module_from(ROWS).App), {})
+    monkeypatch.setattr(base, "prepare_defaults", slowly(base.prepare_defaults))
+    monkeypatch.setattr(plan, "Plan", slowly(plan.Plan))
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(remote, [node] * 4))
+    assert examined == ["prepare_defaults", "Plan"]
 
 
 def test_dates_are_stored_and_sent_while_a_test_has_replaced_their_class(monkeypatch):
@@ -494,7 +517,7 @@ class App(Durable):
     @command
     def pay(self) -> None: raise Late(self.last)
 """
-    node = converter_of(source)
+    node = node_of(source)
     with monkeypatch.context() as patch:
         patch.setattr("datetime.datetime", type("FakeDatetime", (datetime,), {}))
         node.write(["put"])
@@ -525,7 +548,7 @@ class cached_property(property):
     ids=["subclass of property", "property with super", "cached property with super"],
 )
 def test_no_cached_property_outlasts_its_call(head, override):
-    node = converter_of(
+    node = node_of(
         f"{head}{SIZED}class App(Base, Durable):\n    count: int = 0\n{override}"
         "    @command\n    def grow(self) -> int:\n"
         "        self.count += 1\n        return self.size\n"
