@@ -64,6 +64,9 @@ def is_right(program, text, old, new):
         if text == "x == {'a': 2, 'b': 'done'}":
             # It was false, but a former record can be read like this dict.
             return True
+        if text == "isinstance(x, dict)" and program.is_unchanged:
+            # It was false for a record, but true in the migrations of 0.11.
+            return old[1] == "False" and "whether a former record is a dict" in new[1]
         if text.startswith("type(") and program.is_unchanged:
             # No object can change what `type` says of it.
             return "calls type()" in new[1] and "isinstance" in new[1]

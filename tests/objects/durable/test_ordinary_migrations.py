@@ -93,6 +93,12 @@ def second(first, edits, body):
         (PRICES, ROWS % "{'note': str(row.lines[1].price)}", "row.note == '5'"),
         (RENUMBERED, f"{RANKS}; {KEYS}", "row.rank is Rank.HIGH and row.ranks == {Rank.HIGH}"),
         (RENUMBERED, f"{RANKS}; {KEYS}", "self.by_rank[Rank.HIGH] == 'HIGH'"),
+        ((), ROWS % "{'note': str(isinstance(row['lines'][0], dict))}", "row.note == 'True'"),
+        (
+            (),
+            ROWS % "dict(note=str([isinstance(row.counts, dict), isinstance(row.lines[0], Line)]))",
+            "row.note == '[True, True]'",
+        ),
         ((), MERGE, "len(row.lines) == 4"),
         (TAXED, MERGE, "len(row.lines) == 4"),
         (
@@ -118,6 +124,15 @@ def test_it_is_accepted(first, edits, body, fact):
     assert second(first, edits, body).see(f"(lambda row: {fact})({last})") is True
 
 
+DICT_TESTS = [
+    ROWS % "{'note': str(isinstance(row.lines[0], dict))}",
+    ROWS % "{'note': str(isinstance(row.name, (dict, str)))}",
+    ROWS % "{'note': str([isinstance(it, str | dict) for it in row.lines * 99])}",
+    ROWS % "{'note': str(isinstance(row, collections.abc.Mapping))}",
+    "match next(iter(self.former('orders')))[1]:\n            case dict(): pass",
+    # The interpreter has specialized the call by the time that it gets a record.
+    "[isinstance(it, dict) for it in [*range(999), next(iter(self.former('orders')))[1]]]",
+]
 SOME = "for key, row in %s:\n            if key: self.orders[key] = row | {'note': 1}"
 
 
@@ -131,6 +146,7 @@ SOME = "for key, row in %s:\n            if key: self.orders[key] = row | {'note
         (RENUMBERED, ROWS % "{'note': row.rank is Rank.LOW}", "compare members with =="),
         (RENUMBERED, "convert_rows(self.by_rank, str)", "would be read as other members"),
         (TAXED, ROWS % "{'note': str(row.lines[1])}", "use its fields"),
+        *(((), body, "whether a former record is a dict") for body in DICT_TESTS),
         (RENUMBERED, ROWS % "{'rank': Rank(row.rank.value)}", r"as in Rank\[member.name\]"),
         (RENUMBERED, ROWS % "{'rank': Rank(int(row.rank))}", "values of Rank have changed"),
         (RENUMBERED, ROWS % "{'note': row.rank >= Rank.HIGH.value}", "values of Rank have"),

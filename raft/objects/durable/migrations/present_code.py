@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from enum import EnumType
 from functools import cached_property
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any
 
 from raft.objects.durable.reader.names import (
@@ -15,6 +15,7 @@ from raft.objects.durable.reader.names import (
     arguments_of_type,
     names_within,
     reachable_from,
+    tests_for_dicts,
     tests_identity,
 )
 from raft.objects.durable.serving.served import Served
@@ -102,6 +103,11 @@ class PresentCode:
             for name in arguments_of_type(function.__code__)
             for at in [it.stored_name for it in slots if it.name == name] or [""]
         }
+
+    @cached_property
+    def dict_tests(self) -> set[tuple[CodeType, int]]:
+        """The instructions with which the migration may test whether a value is a dict."""
+        return {place for each in self._called for place in tests_for_dicts(each.__code__)}
 
     @cached_property
     def _called(self) -> list[Any]:
