@@ -283,7 +283,7 @@ class LocalCluster(Loaded):
     async def find_leader(self) -> None:
         """Aim the next load at the present leader. Call it while no load runs."""
         leader = await self.cluster.wait_for_leader(START_SECONDS)
-        if leader != self.leader and self.task.workload.target == "inside":
+        if leader != self.leader and self.task.workload.target == "inside" and self._loaders:
             self._loaders.pop().close()
         self.leader = leader
 
