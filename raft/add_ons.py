@@ -96,7 +96,9 @@ def export_lazily(package: dict[str, Any], *modules: str) -> None:
         if name not in package["__all__"]:
             raise AttributeError(f"module {package['__name__']!r} has no attribute {name!r}")
         for found in [vars(import_module(each)) for each in modules]:
-            package.update({each: found[each] for each in package["__all__"] if each in found})
+            # A name that the package has already may be a test's mock.
+            missing = (found.keys() & package["__all__"]) - package.keys()
+            package.update({each: found[each] for each in missing})
         return package[name]
 
     package["__getattr__"] = load_names

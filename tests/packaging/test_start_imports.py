@@ -64,3 +64,14 @@ def test_a_blocking_client_imports_no_slow_module_that_few_calls_need(module, sl
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
     assert "raft.blocking.client" in loaded
     assert sorted(slow.intersection(loaded)) == []
+
+
+@pytest.mark.slow
+def test_a_late_import_leaves_a_patched_name_as_it_is():
+    program = """
+from unittest import mock
+with mock.patch("raft.aio.AsyncClient") as fake:
+    from raft.aio import AsyncCoordination, AsyncClient
+    assert AsyncClient is fake
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
