@@ -14,6 +14,7 @@ from raft.core.server import Options
 from raft.errors import BadCommand, ElectionInProgress, Timeout
 from raft.interfaces import Indexed, IPreparingStateMachine, ReadTerms
 from raft.node.requests.staleness import MOST_ANNOUNCEMENTS, Staleness
+from raft.node.turn import applying
 from tests.node.world import Journal, Node, Outcome, World, cluster, leader_of, others
 
 HEARTBEAT = Options().heartbeat_seconds
@@ -305,6 +306,29 @@ class Unready(Journal):
         if may_work and self.left:
             self.left -= 1
         return not self.left
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "local"])
+def test_a_query_that_takes_work_gets_a_step_in_each_turn_beside_a_backlog(
+    consistency: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = Unready()
+    world, wire, _nodes = cluster(1, machine=machine)
+    leader = leader_of(wire)
+    world.run(0.2)
+
+    def query(query: Any) -> int:
+        # Two of these use up a turn's time for reads.
+        world.rightNow += 0.001
+        return 0
+
+    monkeypatch.setattr(applying, "ANSWER_SECONDS", 0.0015)
+    machine.query = query
+    reads = [leader.read(each, consistency=consistency) for each in [["slow"], *range(100)]]
+    answered_before = []
+    reads[0].deferred.addCallback(lambda _: answered_before.append(sum(it.fired for it in reads)))
+    world.run(1.0, lambda: all(each.fired for each in reads))
+    assert answered_before[0] < 30
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "local"])
