@@ -366,6 +366,11 @@ def test_no_migration_of_two_steps_is_silently_wrong(edits, first):
             outcome(world, steps)
 
 
+def test_a_further_row_does_not_hide_that_a_constructor_ignores_a_field():
+    """pydantic takes the field only under its alias, and only the further row gives that."""
+    assert "would reset pin" in outcome(World("aliased"), ["collect", "replace"])
+
+
 RECIPES = ["changes"], ["changes", "edit all"], ["changes and keys"]
 JOINING_RECIPES = ["joined"], ["drop joined"], ["merge joined"], ["move out joined"]
 REBUILDING_RECIPES = ["whole"], ["whole and keys"], ["drop"], ["merge"]
