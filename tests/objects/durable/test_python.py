@@ -3,19 +3,17 @@
 import gc
 import math
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from decimal import Decimal
 from functools import partial
+from itertools import count
 from unittest.mock import Mock, create_autospec
 
 import pytest
 
 from raft.errors import BadCommand, BadConfiguration, CommandError, CommandFailed
 from raft.objects import BlockingProxy
-from raft.objects.durable import base
-from raft.objects.durable.methods import plan
 from raft.testing import InProcessCluster, SimCluster
 from tests.objects.durable.bench import Bench
 from tests.objects.durable.releases import HEAD
@@ -485,24 +483,21 @@ def test_threads_can_make_the_first_proxies_of_a_class_at_once(request):
             assert [each.put19() for each in list(pool.map(remote, [node] * 8))] == [None] * 8
 
 
-def test_only_one_of_several_threads_examines_a_new_class(monkeypatch):
-    """The examination adds members to the class, so a second thread could not iterate over them."""
-    node, examined = node_of(ROWS), []
-
-    def slowly(function):
-        def examine(kind):
-            examined.append(function.__name__)
-            time.sleep(0.01)
-            return function(kind)
-
-        return examine
-
+def test_another_thread_may_add_members_while_the_first_proxy_of_a_class_is_made(request):
+    """Each thread adds a member for each field. The trace function does so at every line."""
+    node, numbers = node_of(ROWS), count()
     remote = type("Remote", (BlockingProxy, module_from(ROWS).App), {})
-    monkeypatch.setattr(base, "prepare_defaults", slowly(base.prepare_defaults))
-    monkeypatch.setattr(plan, "Plan", slowly(plan.Plan))
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(remote, [node] * 4))
-    assert examined == ["prepare_defaults", "Plan"]
+
+    def add_member(frame, event, argument):
+        if (number := next(numbers)) < 2000:
+            setattr(remote, f"added{number}", None)
+        return add_member
+
+    request.addfinalizer(partial(sys.settrace, sys.gettrace()))
+    sys.settrace(add_member)
+    made = remote(node)
+    sys.settrace(None)
+    assert made.added0 is None
 
 
 def test_dates_are_stored_and_sent_while_a_test_has_replaced_their_class(monkeypatch):
