@@ -13,6 +13,7 @@ from tests.objects.durable.releases import Release
 from tests.objects.durable.test_migrations import migrating
 
 SHOP = """
+MAPS = dict, list
 class Rank(enum.IntEnum):
     LOW = 1; HIGH = 2
 class State(enum.Enum):
@@ -130,6 +131,7 @@ DICT_TESTS = [
     ROWS % "{'note': str([isinstance(it, str | dict) for it in row.lines * 99])}",
     ROWS % "{'note': str(isinstance(row, collections.abc.Mapping))}",
     "match next(iter(self.former('orders')))[1]:\n            case dict(): pass",
+    ROWS % "{'note': str(isinstance(row.lines[0], MAPS))}",
     # The interpreter has specialized the call by the time that it gets a record.
     "[isinstance(it, dict) for it in [*range(999), next(iter(self.former('orders')))[1]]]",
 ]
@@ -421,6 +423,28 @@ def test_a_new_record_may_join_the_former_ones_in_a_list(kind):
     first = Release(source).do("self.cards[1] = [Card(pin='1', credit='2')]")
     body = "convert_rows(self.cards, lambda row: [*row, Card(pin='22', credit='')])"
     assert second(first, (), body).see("[it.pin for it in self.cards[1]]") == ["1#", "22#"]
+
+
+PAID = """
+class Plan(enum.Enum):
+    FREE = "free"; GOLD = "gold"
+class App(Durable):
+    plans: Table[int, Plan]
+"""
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize(
+    "expression", ["it == 'gold'", "{'gold': 1}.get(it)", "it in {'gold'}", "str(it)", "f'{it}'"]
+)
+def test_a_member_that_is_gone_does_not_silently_differ_from_its_value(expression, is_deleted):
+    """Such a member has equalled its value in the migrations of 0.11, but never in a command."""
+    first = Release(PAID).do("self.plans[1] = Plan.GOLD")
+    gone = PAID[: PAID.index("class App")] if is_deleted else '; GOLD = "gold"'
+    edits, body = (gone, "", "int, Plan", "int, str"), "convert_rows(self.plans, lambda it: %s)"
+    with pytest.raises(SwitchFailed, match="use its `name`, or its stored `value`"):
+        second(first, edits, body % f"str({expression})")
+    assert second(first, edits, body % "it.value").see("self.plans[1]") == "gold"
 
 
 def test_a_replay_shows_changed_new_and_lost_rows(first):

@@ -204,6 +204,23 @@ class FormerMember(FormerValue):
             refuse(f"the class of the former member {self._raft_real} is gone; {former.remedy}")
         return self._raft_real
 
+    @property
+    def _raft_was_value(self) -> bool:
+        """Whether it has acted as its value in the migrations of txraft 0.11, but not in commands.
+
+        That holds for a member that this code lacks, unless it was a number or a string anyway.
+        """
+        former = self._raft_enum
+        is_kept = self._raft_real.name in former.own_values
+        return not (former.is_data or is_kept or (former.own and former.shape.kind == "flag"))
+
+    def _raft_refuse_as_value(self, what: str) -> None:
+        if self._raft_was_value:
+            refuse(
+                f"this code lacks the member {self._raft_real}, so {what} is ambiguous; "
+                + self._raft_enum.remedy
+            )
+
     def _raft_data(self) -> Any:
         """Return the rebuilt member for a use in which it may act as its number or its text."""
         if isinstance(self._raft_real, _DATA_TYPES):
@@ -256,13 +273,16 @@ class FormerMember(FormerValue):
         new = self._raft_enum.own_values.get(real.name, MISSING)
         if self._raft_enum.is_renumbered and (other == new) != (other == real.value):
             self._raft_data()
+        if other == real.value:
+            self._raft_refuse_as_value("a comparison with its value")
         # Without a style, it is unknown whether the member has equalled its value.
         return other == real.value and self._raft_known() == other
 
     def __hash__(self) -> int:
         if self._raft_hash is None:
             former, real = self._raft_enum, self._raft_real
-            if any(hash(each) != hash(real) for each in former.counterparts(self)):
+            counterparts = former.counterparts(self)
+            if any(hash(each) != hash(real) for each in counterparts):
                 # Among new members alone, the hash of the new member finds the right key or none.
                 keys, name = searched_keys(sys._getframe(1)), real.name
                 is_by_member = keys and all(type(it) is former.own for it in keys)
@@ -272,7 +292,9 @@ class FormerMember(FormerValue):
                     f"{former.name} has changed, so a look-up of its former member {name} could "
                     f"find another member or none; {former.remedy}"
                 )
-            self._raft_hash = hash(real)
+            # A look-up among values must reach `__eq__`, which refuses it.
+            is_by_value = self._raft_was_value and not counterparts
+            self._raft_hash = hash(real.value if is_by_value else real)
         return self._raft_hash
 
     def __deepcopy__(self, _: object = None) -> FormerMember:
@@ -283,6 +305,8 @@ class FormerMember(FormerValue):
 
 def _delegate(function: Callable[..., Any], is_reflected: bool = False) -> Callable[..., Any]:
     def method(self: FormerMember, *others: Any) -> Any:
+        if function in (str, format):
+            self._raft_refuse_as_value("its text")
         operands = [*map(self._raft_operand, others)]
         is_among_members = operands and all(isinstance(it, enum.Enum) for it in operands)
         is_harmless = is_among_members or function in (bool, repr, len, operator.invert)
@@ -337,4 +361,5 @@ class MovedValue(FormerMember):
         return other == real.value
 
     __hash__ = _raft_data = _raft_known
+    _raft_was_value = False
     __class__ = property(_raft_known)

@@ -7,15 +7,15 @@ from collections.abc import Iterable
 from contextlib import suppress
 from enum import EnumType
 from functools import cached_property
-from types import CodeType, ModuleType
+from types import CodeType, ModuleType, UnionType
 from typing import Any
 
 from raft.objects.durable.reader.names import (
     Reachable,
     arguments_of_type,
+    class_tests,
     names_within,
     reachable_from,
-    tests_for_dicts,
     tests_identity,
 )
 from raft.objects.durable.serving.served import Served
@@ -107,7 +107,12 @@ class PresentCode:
     @cached_property
     def dict_tests(self) -> set[tuple[CodeType, int]]:
         """The instructions with which the migration may test whether a value is a dict."""
-        return {place for each in self._called for place in tests_for_dicts(each.__code__)}
+        names = {"dict", "Mapping", "MutableMapping"}
+        for name, value in self.reachable.variables:
+            with suppress(TypeError):
+                if type(value) in (type, tuple, UnionType) and issubclass(dict, value):
+                    names.add(name)
+        return {place for each in self._called for place in class_tests(each.__code__, names)}
 
     @cached_property
     def _called(self) -> list[Any]:
