@@ -56,4 +56,4 @@ def test_a_running_node_never_imports_the_replay(home):
     command = [sys.executable, "-c", NODE, home / "shop.backup"]
     started, restored = map(set, json.loads(subprocess.check_output(command)))
     assert started == {"detection"}
-    assert restored - started == {"conversion", "schema", "shapes", "unions"}
+    assert restored - started == {"conversion", "schema", "specs", "unions"}

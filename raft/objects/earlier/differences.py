@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from raft.objects.earlier import format_1
 from raft.objects.earlier.schema import Schema
-from raft.objects.earlier.shapes import Field, Shape, projected
+from raft.objects.earlier.specs import Field, TypeSpec, projected
 
 _json: Final = msgspec.json.Encoder(order="sorted").encode
 
@@ -34,15 +34,15 @@ def schema_differences(stored: Schema, own: Schema) -> Iterator[str]:
         else:
             yield from _differences(before.arguments, now.arguments, f"{name}()", is_exact)
             yield from _differences(before.result, now.result, f"the result of {name}()", is_exact)
-    for name, shape in stored.refusals.items():
+    for name, spec in stored.refusals.items():
         if name in own.refusals:
-            yield from _differences(shape, own.refusals[name], name, is_exact)
+            yield from _differences(spec, own.refusals[name], name, is_exact)
         else:
             yield f"the refusal {name} is gone"
 
 
-def _differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> Iterator[str]:
-    """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`.
+def _differences(stored: TypeSpec, own: TypeSpec, path: str, is_exact: bool) -> Iterator[str]:
+    """Yield the incompatibilities that keep code with the spec `own` from replaying `stored`.
 
     Unless `is_exact`, a default may change from 0 to 0.0, and an enum beside a float may gain a
     member, as schema format 1 allowed.
@@ -73,7 +73,7 @@ def _differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> Iterat
             yield f"{path}.{name} is new and has no default"
 
 
-def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> Iterator[str]:
+def _union_differences(stored: TypeSpec, own: TypeSpec, path: str, is_exact: bool) -> Iterator[str]:
     """Yield the reasons why code with the union type `own` cannot replay values of `stored`.
 
     A union may gain members, unless one of them would read stored numbers differently.
@@ -108,18 +108,18 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
         yield from min(found, key=len, default=[f"{path} was {stored}, and is {own}"])
 
 
-def _plain_types(shape: Shape) -> set[str]:
-    if shape.kind == "enum":
-        values = (each for each in shape.values if each is not None)
+def _plain_types(spec: TypeSpec) -> set[str]:
+    if spec.kind == "enum":
+        values = (each for each in spec.values if each is not None)
         return {"int" if isinstance(each, int) else "str" for each in values}
-    return {shape.kind}
+    return {spec.kind}
 
 
-def _is_text(shape: Shape) -> bool:
-    return shape.kind == "enum" and not any(isinstance(each, int) for each in shape.values)
+def _is_text(spec: TypeSpec) -> bool:
+    return spec.kind == "enum" and not any(isinstance(each, int) for each in spec.values)
 
 
-def _is_literal_of(stored: Shape, own: Shape) -> bool:
+def _is_literal_of(stored: TypeSpec, own: TypeSpec) -> bool:
     """Return whether a Literal has been widened to the plain type of all its values."""
     is_literal = stored.kind == "enum" and not stored.names and not own.limits
     return is_literal and all(type(each).__name__ == own.kind for each in stored.values)
@@ -135,7 +135,7 @@ def _is_looser(name: str, limit: Any, stored: Mapping[str, Any]) -> bool:
     )
 
 
-def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
+def _member_differences(stored: TypeSpec, own: TypeSpec, path: str) -> Iterator[str]:
     """Yield the enum members whose stored values would get another meaning."""
     members = own.names | own.aliases
     for name, value in (stored.names | stored.aliases).items() if members else ():
@@ -148,13 +148,13 @@ def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
 
 def _field_differences(stored: Field, own: Field, path: str, is_exact: bool) -> Iterator[str]:
     """Yield the incompatibilities between two fields' types, or else between their defaults."""
-    found = list(_differences(stored.shape, own.shape, path, is_exact))
+    found = list(_differences(stored.spec, own.spec, path, is_exact))
     yield from found
     if not found and stored.default is not UNSET:
-        default = own.default if own.default is UNSET else projected(own.default, stored.shape)
+        default = own.default if own.default is UNSET else projected(own.default, stored.spec)
         # Python takes 0, 0.0 and False for equal, but a method may not.
         tells = is_exact or all(
-            each.kind not in ("float", "Decimal") for each in stored.shape.walk()
+            each.kind not in ("float", "Decimal") for each in stored.spec.walk()
         )
         if default != stored.default or (tells and _json(default) != _json(stored.default)):
             now = "none" if default is UNSET else repr(default)

@@ -14,27 +14,27 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from raft.codec.canonical import canonical_encoder
-from raft.objects.earlier.shapes import PLAIN_ERRORS, Shape, projected, strict_type, to_plain
+from raft.objects.earlier.specs import PLAIN_ERRORS, TypeSpec, projected, strict_type, to_plain
 
 _encode: Final = canonical_encoder(None)
 _NESTED: Final = frozenset({dict, list, tuple})
 
 
-def canonical_form(shape: Shape, ignores_order: bool = False) -> Callable[[bytes], bytes]:
-    """Return a function that gives equal bytes for equal stored values of `shape`.
+def canonical_form(spec: TypeSpec, ignores_order: bool = False) -> Callable[[bytes], bytes]:
+    """Return a function that gives equal bytes for equal stored values of `spec`.
 
     With `ignores_order`, a value that holds a `tuple[X, ...]` has all its tuples sorted, because
     one may have been built from a set.
     """
-    decode = msgpack.Decoder(strict_type(shape, has_defaults=True)).decode
-    kinds = {each.kind for each in shape.walk()}
+    decode = msgpack.Decoder(strict_type(spec, has_defaults=True)).decode
+    kinds = {each.kind for each in spec.walk()}
     is_sorted, has_dates = ignores_order and "list" in kinds, "datetime" in kinds
 
     def canonical(content: bytes) -> bytes:
         try:
             value = decode(content)
         except PLAIN_ERRORS:
-            value = projected(msgpack.decode(content), shape)
+            value = projected(msgpack.decode(content), spec)
             with suppress(*PLAIN_ERRORS):
                 value = decode(msgpack.encode(value))
         if is_sorted:

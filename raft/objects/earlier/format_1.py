@@ -29,11 +29,11 @@ from msgspec.structs import replace
 from raft.interfaces import Value
 from raft.objects.earlier.equal_forms import canonical_form
 from raft.objects.earlier.schema import Schema, Signature
-from raft.objects.earlier.shapes import (
+from raft.objects.earlier.specs import (
     NOT_FINITE,
     PLAIN_ERRORS,
     Field,
-    Shape,
+    TypeSpec,
     from_plain,
     projected,
     to_plain,
@@ -44,8 +44,10 @@ from raft.objects.earlier.values import Converter, Use, encode_as_given
 class InstanceConverter(Converter):
     """The `Converter` of schema format 1, which encodes by a value's class, not its annotation."""
 
-    def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
-        super().__init__(annotation, path, use, shape_of(own), shape_of(active))
+    def __init__(
+        self, annotation: Any, path: str, use: Use, own: TypeSpec, active: TypeSpec
+    ) -> None:
+        super().__init__(annotation, path, use, spec_of(own), spec_of(active))
         self._needs_decoding = True
         self._is_only_wider = _is_only_wider(own, active)
         if use is Use.STORED and not self.is_in_force and (normal := self.normalizer()) is not None:
@@ -87,18 +89,18 @@ class InstanceConverter(Converter):
             return self.encode(decoded)
 
 
-def _is_only_wider(own: Shape, active: Shape) -> bool:
+def _is_only_wider(own: TypeSpec, active: TypeSpec) -> bool:
     """Return whether `own` has wider types than `active`, and no further fields.
 
     Such code keeps a value's further attributes, as the code of `active` does. After the changes
     that txraft 0.1 allowed, it dropped them, and nodes must still agree with it.
     """
 
-    def names(shape: Shape) -> Counter[str]:
-        return Counter(name for each in shape.walk() for name in each.fields)
+    def names(spec: TypeSpec) -> Counter[str]:
+        return Counter(name for each in spec.walk() for name in each.fields)
 
-    def types(shape: Shape) -> Counter[object]:
-        return Counter((each.kind, *sorted(each.limits.items())) for each in shape.walk())
+    def types(spec: TypeSpec) -> Counter[object]:
+        return Counter((each.kind, *sorted(each.limits.items())) for each in spec.walk())
 
     return names(own) == names(active) and types(own) != types(active)
 
@@ -110,23 +112,23 @@ def schema_of(schema: Schema) -> Schema:
         schema.version,
         {name: field_of(each) for name, each in schema.state.items()},
         {
-            name: Signature(shape_of(each.arguments), shape_of(each.result))
+            name: Signature(spec_of(each.arguments), spec_of(each.result))
             for name, each in schema.commands.items()
         },
-        {name: shape_of(each) for name, each in schema.refusals.items()},
+        {name: spec_of(each) for name, each in schema.refusals.items()},
     )
 
 
-def shape_of(shape: Shape) -> Shape:
-    """Convert a shape to schema format 1, which has no `names` and no `aliases`."""
-    fields = {name: field_of(each) for name, each in shape.fields.items()}
-    items = tuple(map(shape_of, shape.items))
-    return replace(shape, items=items, fields=fields, names={}, aliases={})
+def spec_of(spec: TypeSpec) -> TypeSpec:
+    """Convert a spec to schema format 1, which has no `names` and no `aliases`."""
+    fields = {name: field_of(each) for name, each in spec.fields.items()}
+    items = tuple(map(spec_of, spec.items))
+    return replace(spec, items=items, fields=fields, names={}, aliases={})
 
 
 def field_of(field: Field) -> Field:
-    """Convert a field, with its shape and its default, to schema format 1."""
-    return Field(shape_of(field.shape), _with_nulls(field.default))
+    """Convert a field, with its spec and its default, to schema format 1."""
+    return Field(spec_of(field.spec), _with_nulls(field.default))
 
 
 def _with_nulls(default: Any) -> Any:

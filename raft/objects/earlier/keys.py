@@ -14,7 +14,7 @@ from itertools import repeat
 from typing import Any, Final
 from uuid import UUID
 
-from raft.objects.earlier.shapes import Shape
+from raft.objects.earlier.specs import TypeSpec
 from raft.objects.earlier.values import BadValue
 
 Comparable = Callable[[Any], Any]
@@ -33,13 +33,13 @@ _TYPES: Final[dict[str, tuple[type, ...]]] = {
 }
 
 
-def comparable(shape: Shape, path: str) -> Comparable:
-    """Return the `Comparable` for keys of `shape`. A tuple may be shorter or longer than a key."""
-    if shape.kind in ("tuple", "list"):
-        return _of_tuple(shape, path)
-    kind = shape.kind
+def comparable(spec: TypeSpec, path: str) -> Comparable:
+    """Return the `Comparable` for keys of `spec`. A tuple may be shorter or longer than a key."""
+    if spec.kind in ("tuple", "list"):
+        return _of_tuple(spec, path)
+    kind = spec.kind
     if kind == "enum":
-        kind = "str" if isinstance(shape.values[0], str) else "int"
+        kind = "str" if isinstance(spec.values[0], str) else "int"
     accepted = _TYPES[kind]
 
     def check(key: Any) -> Any:
@@ -52,13 +52,13 @@ def comparable(shape: Shape, path: str) -> Comparable:
     return check
 
 
-def _of_tuple(shape: Shape, path: str) -> Comparable:
-    items = [comparable(each, path) for each in shape.items]
+def _of_tuple(spec: TypeSpec, path: str) -> Comparable:
+    items = [comparable(each, path) for each in spec.items]
 
     def check(key: Any) -> Any:
         if not isinstance(key, tuple):
             raise BadValue(f"{path}: expected a tuple as the key, got {type(key).__name__}")
-        checks = repeat(items[0]) if shape.kind == "list" else items
+        checks = repeat(items[0]) if spec.kind == "list" else items
         checked = tuple([item(each) for item, each in zip(checks, key, strict=False)])
         return checked + key[len(checked) :]
 

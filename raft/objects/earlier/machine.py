@@ -23,7 +23,7 @@ from raft.objects.earlier.attributes import Attributes
 from raft.objects.earlier.differences import schema_differences
 from raft.objects.earlier.plan import TIMER_FIELDS, Operation, plan_of
 from raft.objects.earlier.schema import Schema
-from raft.objects.earlier.shapes import PLAIN_ERRORS, Shape, from_plain, strict_type
+from raft.objects.earlier.specs import PLAIN_ERRORS, TypeSpec, from_plain, strict_type
 from raft.objects.earlier.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.earlier.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.methods import Refusal
@@ -45,7 +45,7 @@ class _Callable:
     """
 
     operation: Operation
-    arguments: Shape
+    arguments: TypeSpec
     strict: Any
     result: Converter
     has_hooks: bool
@@ -56,11 +56,11 @@ class _Callable:
     @classmethod
     def of(cls, operation: Operation, schema: Schema) -> _Callable:
         """Prepare a command for calls under `schema`."""
-        own = operation.arguments.shape
+        own = operation.arguments.spec
         active, kind, use = schema.commands[operation.stored_name], Converter, Use.RESULT
         is_format_1, strict = schema.format == 1, None
         if is_format_1:
-            own, kind = format_1.shape_of(own), format_1.InstanceConverter
+            own, kind = format_1.spec_of(own), format_1.InstanceConverter
         is_flat = sum(each.kind == "record" for each in active.arguments.walk()) == 1
         if not is_flat or active.arguments != own:
             # Unchanged code of 0.1 makes this check only if an argument has a record.
@@ -110,7 +110,7 @@ class _Callable:
                 return name[:100]
             try:
                 if name in given:
-                    from_plain(given[name], strict_type(fields[name].shape, not self.is_format_1))
+                    from_plain(given[name], strict_type(fields[name].spec, not self.is_format_1))
             except PLAIN_ERRORS:
                 return name
         return ""
@@ -189,7 +189,7 @@ class ObjectMachine:
         could not read it. So no command was ever applied under such a schema.
         """
         found = Schema.decode(schema)
-        values = (value for shape in found.shapes() for value in shape.values)
+        values = (value for spec in found.specs() for value in spec.values)
         return found.format == 1 and any(isinstance(each, bool) for each in values)
 
     def switch_to(self, schema: bytes, context: Context) -> None:
@@ -348,9 +348,9 @@ class ObjectMachine:
 
     def _error_for(self, refusal: Refusal) -> CommandError:
         known = self.plan.refusal_type(type(refusal))
-        shape = self.active.refusals.get(known.stored_name, known.fields.shape)
+        spec = self.active.refusals.get(known.stored_name, known.fields.spec)
         try:
-            detail = known.detail(refusal, shape, self.active.format)
+            detail = known.detail(refusal, spec, self.active.format)
         except BadValue:
             if self.active.format == 1 or known.stored_name in self.active.refusals:
                 raise

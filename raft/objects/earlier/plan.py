@@ -13,15 +13,15 @@ from msgspec import NODEFAULT
 
 from raft.objects.earlier.refusals import RefusalType, refusals_of
 from raft.objects.earlier.schema import FORMAT, Schema, Signature
-from raft.objects.earlier.shapes import (
+from raft.objects.earlier.specs import (
     Field,
     Record,
-    Shape,
+    TypeSpec,
     constant,
     field_of,
     hints_of,
     record_of,
-    shape_of,
+    spec_of,
 )
 from raft.objects.methods import Method, Refusal
 from raft.objects.migrations import migrations_of
@@ -45,7 +45,7 @@ class Operation:
     function: Any
     arguments: Record
     result_type: Any
-    result: Shape
+    result: TypeSpec
 
 
 @frozen
@@ -63,7 +63,7 @@ class StateField:
     @property
     def is_table(self) -> bool:
         """Whether it is a `Table`."""
-        return self.field.shape.kind == "table"
+        return self.field.spec.kind == "table"
 
 
 @frozen
@@ -116,10 +116,10 @@ def plan_of(kind: Any) -> Plan:
         kind._version,
         {each.stored_name: each.field for each in fields},
         {
-            each.stored_name: Signature(each.arguments.shape, each.result)
+            each.stored_name: Signature(each.arguments.spec, each.result)
             for each in operations.values()
         },
-        {each.stored_name: each.fields.shape for each in refusals},
+        {each.stored_name: each.fields.spec for each in refusals},
         tuple(migrations),
     )
     schema = abilities.without(frozenset(stored.get(each, each) for each in kind._retired))
@@ -168,10 +168,10 @@ def _state_fields(kind: Any, renamed: Mapping[str, str]) -> Iterator[StateField]
         hint = _without_alias(hints[name])
         if Table in (hint, get_origin(hint)):
             parts, default = get_args(hint), list(default.items())
-            shape = Shape("table", tuple(shape_of(it, path, is_stored=True) for it in parts))
+            spec = TypeSpec("table", tuple(spec_of(it, path, is_stored=True) for it in parts))
         else:
-            parts, shape = (hints[name],), shape_of(hints[name], path, is_stored=True)
-        field = field_of(shape, default, path)
+            parts, spec = (hints[name],), spec_of(hints[name], path, is_stored=True)
+        field = field_of(spec, default, path)
         yield StateField(name, stored_name, parts, field, default, name.startswith("_raft_"))
 
 
@@ -200,7 +200,7 @@ def _operation(kind: Any, name: str, method: Method[..., Any]) -> Operation:
     }
     arguments = record_of(name, named, path, is_strict=True)
     stored_name = kind._renamed.get(name, name)
-    result = shape_of(hints["return"], f"the result of {path}")
+    result = spec_of(hints["return"], f"the result of {path}")
     return Operation(
         name=name,
         stored_name=stored_name,

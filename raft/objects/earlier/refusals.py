@@ -15,15 +15,15 @@ import msgspec
 from attrs import field, frozen
 
 from raft.objects.earlier import format_1
-from raft.objects.earlier.shapes import (
+from raft.objects.earlier.specs import (
     PLAIN_ERRORS,
     Record,
-    Shape,
+    TypeSpec,
     from_plain,
     hints_of,
     projected,
     record_of,
-    shape_of,
+    spec_of,
     spelled_out,
     strict_type,
     to_plain,
@@ -47,8 +47,8 @@ class RefusalType:
     kind: type[Refusal]
     stored_name: str
     fields: Record
-    _checks: dict[tuple[int, int], tuple[Shape, Flatten, Any]] = field(factory=dict, eq=False)
-    """The results of `_checks_for` by format and `id` of the shape, which is kept alive too."""
+    _checks: dict[tuple[int, int], tuple[TypeSpec, Flatten, Any]] = field(factory=dict, eq=False)
+    """The results of `_checks_for` by format and `id` of the spec, which is kept alive too."""
 
     @classmethod
     def of(cls, kind: Any, stored_name: str) -> RefusalType:
@@ -64,20 +64,20 @@ class RefusalType:
                 named[each.name] = hints.get(each.name, Any), default
         return cls(kind, stored_name, record_of(kind.__name__, named, kind.__name__, False))
 
-    def detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
+    def detail(self, refusal: Refusal, spec: TypeSpec, format: int) -> str:
         """Encode a refusal's fields as JSON, leaving out those that the active schema lacks."""
         try:
-            return self._detail(refusal, shape, format)
+            return self._detail(refusal, spec, format)
         except PLAIN_ERRORS as error:
             if format == 1 or isinstance(error, BadValue | RecursionError):
                 raise
             # Nodes with wider types refuse it in another step, and must raise the same class.
-            raise BadValue(f"{self.kind.__name__}: its fields are no valid {shape}") from error
+            raise BadValue(f"{self.kind.__name__}: its fields are no valid {spec}") from error
 
-    def _detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
+    def _detail(self, refusal: Refusal, spec: TypeSpec, format: int) -> str:
         struct = self.fields.struct
-        if (key := (format, id(shape))) not in self._checks:
-            self._checks[key] = shape, *self._checks_for(shape, format)
+        if (key := (format, id(spec))) not in self._checks:
+            self._checks[key] = spec, *self._checks_for(spec, format)
         _, flatten, strict = self._checks[key]
         if not _has_fields(self.kind):
             plain: Any = {"args": [str(each) for each in refusal.args]} if refusal.args else {}
@@ -85,7 +85,7 @@ class RefusalType:
             plain = {name: getattr(refusal, name) for name in struct.__struct_fields__}
             if format > 1:
                 plain = flatten(struct(**plain))
-        plain = projected(to_plain(plain), shape)
+        plain = projected(to_plain(plain), spec)
         from_plain(plain, struct)
         if strict is not None:
             from_plain(plain, strict)
@@ -95,11 +95,11 @@ class RefusalType:
                 plain.setdefault(part, {})[name] = encoded
         return _json(plain).decode()
 
-    def _checks_for(self, shape: Shape, format: int) -> tuple[Flatten, Any]:
-        """Return the flattener of the fields in `shape`, and its strict type if one is needed."""
-        own = self.fields.shape if format > 1 else format_1.shape_of(self.fields.shape)
-        flatten = flattener_in_force(self.fields.struct, self.kind.__name__, Use.RESULT, shape)
-        return flatten, None if shape == own else strict_type(shape)
+    def _checks_for(self, spec: TypeSpec, format: int) -> tuple[Flatten, Any]:
+        """Return the flattener of the fields in `spec`, and its strict type if one is needed."""
+        own = self.fields.spec if format > 1 else format_1.spec_of(self.fields.spec)
+        flatten = flattener_in_force(self.fields.struct, self.kind.__name__, Use.RESULT, spec)
+        return flatten, None if spec == own else strict_type(spec)
 
     def _attributes(self, refusal: Refusal) -> Iterator[tuple[str, str, msgspec.Raw]]:
         """Yield the key in the detail, the name and the JSON of each attribute that is sent."""
@@ -122,7 +122,7 @@ def _read_parameters(kind: Any) -> dict[str, Any]:
     with suppress(Exception):
         for name, hint in get_type_hints(kind.__init__).items():
             with suppress(Exception):
-                shape_of(hint, name)
+                spec_of(hint, name)
                 found[name] = hint
     return found
 

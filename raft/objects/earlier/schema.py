@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from raft.objects.earlier.shapes import Field, Shape
+from raft.objects.earlier.specs import Field, TypeSpec
 
 FORMAT: Final = 2
 """The format also decides how commands behave; see `raft.objects.earlier.format_1`."""
@@ -20,8 +20,8 @@ FORMAT: Final = 2
 class Signature(Struct, frozen=True):
     """A command: its arguments as a record, and its result."""
 
-    arguments: Shape
-    result: Shape
+    arguments: TypeSpec
+    result: TypeSpec
 
 
 class Schema(Struct, frozen=True, omit_defaults=True):
@@ -35,7 +35,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     version: int
     state: dict[str, Field]
     commands: dict[str, Signature]
-    refusals: dict[str, Shape]
+    refusals: dict[str, TypeSpec]
     migrations: tuple[int, ...] = ()
     retired: tuple[str, ...] = ()
 
@@ -48,11 +48,11 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         """Return the schema in `content`."""
         return msgspec.json.decode(content, type=cls)
 
-    def shapes(self) -> Iterator[Shape]:
-        """Yield all shapes in the schema."""
-        shapes = [*(each.shape for each in self.state.values()), *self.refusals.values()]
-        shapes += [it for each in self.commands.values() for it in (each.arguments, each.result)]
-        return (shape for each in shapes for shape in each.walk())
+    def specs(self) -> Iterator[TypeSpec]:
+        """Yield all specs in the schema."""
+        specs = [*(each.spec for each in self.state.values()), *self.refusals.values()]
+        specs += [it for each in self.commands.values() for it in (each.arguments, each.result)]
+        return (spec for each in specs for spec in each.walk())
 
     def without(self, names: frozenset[str]) -> Schema:
         """Return the schema without some fields, commands and refusals."""

@@ -35,7 +35,7 @@ from raft.objects.earlier.keys import comparable
 from raft.objects.earlier.plan import Plan, StateField
 from raft.objects.earlier.retired import guard, unusable_fields
 from raft.objects.earlier.schema import Schema
-from raft.objects.earlier.shapes import to_plain
+from raft.objects.earlier.specs import to_plain
 from raft.objects.earlier.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.table import MISSING, SortedRows, Storage, Table
 
@@ -59,13 +59,13 @@ def converters_of(field: StateField, active: Schema, owner: str) -> list[Convert
 
     It has one for an ordinary field, and two for a table: that of its keys, then that of its rows.
     """
-    own = field.field.shape
-    shape = active.state.get(field.stored_name, field.field).shape
+    own = field.field.spec
+    spec = active.state.get(field.stored_name, field.field).spec
     kind = Converter if active.format > 1 else InstanceConverter
-    shapes = zip(own.items, shape.items, strict=True) if field.is_table else [(own, shape)]
+    specs = zip(own.items, spec.items, strict=True) if field.is_table else [(own, spec)]
     return [
         kind(annotation, f"{owner}.{field.name}", Use.STORED, *pair)
-        for annotation, pair in zip(field.types, shapes, strict=True)
+        for annotation, pair in zip(field.types, specs, strict=True)
     ]
 
 
@@ -83,11 +83,11 @@ class TableStorage(Storage):
     def __init__(self, field: StateField, state: State, plan: Plan) -> None:
         super().__init__()
         self.field, self._state, self._owner = field, state, plan.name
-        key_type, key_shape = field.types[0], field.field.shape.items[0]
+        key_type, key_spec = field.types[0], field.field.spec.items[0]
         self.decode_keys = msgspec.msgpack.Decoder(tuple[key_type, ...]).decode  # type: ignore[valid-type]
-        self.has_times = any("time" in each.kind for each in key_shape.walk())
-        self._comparable = comparable(key_shape, f"{plan.name}.{field.name}")
-        self._ordered_type = {"str": str, "int": int}.get(key_shape.kind)
+        self.has_times = any("time" in each.kind for each in key_spec.walk())
+        self._comparable = comparable(key_spec, f"{plan.name}.{field.name}")
+        self._ordered_type = {"str": str, "int": int}.get(key_spec.kind)
         self.use_schema(plan.schema)
 
     def use_schema(self, active: Schema) -> None:
@@ -141,8 +141,8 @@ class TableStorage(Storage):
 
     def checksum(self, active: Schema, ignores_order: bool = False) -> int:
         """Return a checksum of all keys, and of the `canonical_form` of all rows."""
-        shape = active.state[self.field.stored_name].shape.items[1]
-        canonical, found = canonical_form(shape, ignores_order), 0
+        spec = active.state[self.field.stored_name].spec.items[1]
+        canonical, found = canonical_form(spec, ignores_order), 0
         for key, row in self.rows.forwards(MISSING):
             plain = to_plain(key) if self.has_times else key
             found = crc32(encode_msgpack((plain, canonical(row))), found)
@@ -179,8 +179,8 @@ class TableStorage(Storage):
 
 def _stored_default(field: StateField) -> Any:
     """Return a field's default; an int for a float is rounded, which a command may not do."""
-    shape = field.field.shape
-    kinds = {each.kind for each in (shape.items if shape.kind == "union" else (shape,))}
+    spec = field.field.spec
+    kinds = {each.kind for each in (spec.items if spec.kind == "union" else (spec,))}
     is_float = type(field.default) is int and "float" in kinds and not kinds & {"int", "enum"}
     return float(field.default) if is_float else field.default
 
@@ -566,7 +566,7 @@ class State:
         for each, value in zip(self._scalars, self._values, strict=False):
             if (name := each.stored_name) in fields and name not in tolerated:
                 content = self._converters[name].encode(value)
-                found[name] = crc32(canonical_form(fields[name].shape, ignores_order=True)(content))
+                found[name] = crc32(canonical_form(fields[name].spec, ignores_order=True)(content))
         return encode_msgpack(sorted(found.items()))
 
     def replace(

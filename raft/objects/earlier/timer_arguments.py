@@ -9,7 +9,7 @@ from typing import Any
 from msgspec import UNSET, ValidationError
 
 from raft.objects.earlier.plan import Operation
-from raft.objects.earlier.shapes import Shape, from_plain
+from raft.objects.earlier.specs import TypeSpec, from_plain
 from raft.objects.earlier.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.timers import encoded
 
@@ -17,15 +17,15 @@ from raft.objects.timers import encoded
 class TimerArguments:
     """Checks and converts the arguments of one command, under the schema in force."""
 
-    def __init__(self, operation: Operation, active: Shape, strict: Any) -> None:
-        """`active` is the arguments' shape in that schema. `strict` is its type, or None."""
+    def __init__(self, operation: Operation, active: TypeSpec, strict: Any) -> None:
+        """`active` is the arguments' spec in that schema. `strict` is its type, or None."""
         self._strict = strict
-        hints, own = operation.arguments.struct.__annotations__, operation.arguments.shape.fields
+        hints, own = operation.arguments.struct.__annotations__, operation.arguments.spec.fields
         self._path, self._names = f"start_timer(): {operation.name}()", own.keys()
         self._required = {name for name, each in active.fields.items() if each.default is UNSET}
         self._converters = {
             name: Converter(
-                hints[name], f"{self._path}.{name}", Use.STORED, own[name].shape, each.shape
+                hints[name], f"{self._path}.{name}", Use.STORED, own[name].spec, each.spec
             )
             for name, each in active.fields.items()
         }

@@ -28,10 +28,10 @@ from msgspec.structs import replace
 from raft.codec.canonical import NAN
 from raft.codec.encoding import encode_msgpack, safe_encoder
 from raft.objects.earlier.equal_forms import canonical_form
-from raft.objects.earlier.shapes import (
+from raft.objects.earlier.specs import (
     BYTES,
     PLAIN_ERRORS,
-    Shape,
+    TypeSpec,
     from_plain,
     projected,
     scalar_type,
@@ -104,33 +104,33 @@ def flattener(annotation: Any, path: str, use: Use) -> Flatten:
     return _Builder(use).of(type_info(annotation), path)[1]
 
 
-def flattener_in_force(annotation: Any, path: str, use: Use, active: Shape) -> Flatten:
-    """Return a `flattener` that leaves out the fields that the shape `active` lacks.
+def flattener_in_force(annotation: Any, path: str, use: Use, active: TypeSpec) -> Flatten:
+    """Return a `flattener` that leaves out the fields that the spec `active` lacks.
 
     Earlier code does not have those fields, so their values must not make a command fail.
     """
     return _Builder(use).of(_in_force(type_info(annotation), active), path)[1]
 
 
-def _in_force(info: Any, active: Shape) -> Any:
+def _in_force(info: Any, active: TypeSpec) -> Any:
     """Return the description `info` without the fields of records that `active` lacks."""
     # A union has at most one record or dict, and one list or tuple.
-    shapes = {each.kind: each for each in (active.items if active.kind == "union" else (active,))}
+    specs = {each.kind: each for each in (active.items if active.kind == "union" else (active,))}
     match info := _bare(info):
         case types.UnionType():
             return replace(info, types=tuple(_in_force(each, active) for each in info.types))
-        case types.ListType() | types.VarTupleType() if "list" in shapes:
-            return replace(info, item_type=_in_force(info.item_type, shapes["list"].items[0]))
-        case types.TupleType() if "tuple" in shapes:
-            items = map(_in_force, info.item_types, shapes["tuple"].items)
+        case types.ListType() | types.VarTupleType() if "list" in specs:
+            return replace(info, item_type=_in_force(info.item_type, specs["list"].items[0]))
+        case types.TupleType() if "tuple" in specs:
+            items = map(_in_force, info.item_types, specs["tuple"].items)
             return replace(info, item_types=tuple(items))
-        case types.DictType() if "dict" in shapes:
-            return replace(info, value_type=_in_force(info.value_type, shapes["dict"].items[1]))
-        case types.DataclassType() | types.StructType() if "record" in shapes:
+        case types.DictType() if "dict" in specs:
+            return replace(info, value_type=_in_force(info.value_type, specs["dict"].items[1]))
+        case types.DataclassType() | types.StructType() if "record" in specs:
             fields = [
-                replace(each, type=_in_force(each.type, field.shape))
+                replace(each, type=_in_force(each.type, field.spec))
                 for each in info.fields
-                if (field := shapes["record"].fields.get(each.encode_name)) is not None
+                if (field := specs["record"].fields.get(each.encode_name)) is not None
             ]
             return replace(info, fields=tuple(fields))
     return info
@@ -530,13 +530,15 @@ class Converter:
 
     Attributes:
         rules: equal for two converters that give the same plain form for the same value.
-        is_in_force: whether the schema in force has the annotation's own shape.
+        is_in_force: whether the schema in force has the annotation's own spec.
         runs_code: whether decoding runs validators or hooks of the application.
         stores_dicts: whether the value is stored and may hold a dict, as only a timer's can.
     """
 
-    def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
-        """Convert values of the shape `own`, whose shape in the active schema is `active`."""
+    def __init__(
+        self, annotation: Any, path: str, use: Use, own: TypeSpec, active: TypeSpec
+    ) -> None:
+        """Convert values of the spec `own`, whose spec in the active schema is `active`."""
         self.rules = annotation, None if active == own else active
         self.decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(annotation).decode
         self.is_in_force = active == own

@@ -22,7 +22,7 @@ from raft.objects.durable.values import unpack
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import Part
+from raft.objects.durable.values.specs import Part
 from raft.objects.release.conditions import Condition
 from raft.objects.release.constraints import stricter, written
 from raft.objects.release.description import Description, Member, Method, Queue, constraints_of
@@ -358,7 +358,7 @@ class Changes:
             # A timer, unlike a caller, cannot give a deleted field that is not `retired`.
             if old.kind == "command" and (name in change.fails_older or edit.new is None):
                 change.assume(Condition.NO_TIMER, f"{name}()")
-        results = Part(self.old.shape(old.result)), Part(self.new.shape(new.result))
+        results = Part(self.old.spec(old.result)), Part(self.new.spec(new.result))
         for edit, change in self._edits(
             Edit(f"{name}.return", f"The result of {name}()", *results)
         ):
@@ -389,7 +389,7 @@ class Changes:
             # Until then it has its default, which an older node ignores in an argument.
             change.postponed.append(("store values", edit.name))
             return
-        cannot_wait = edit.old and edit.new and is_recoded(edit.old.shape, edit.new.shape)
+        cannot_wait = edit.old and edit.new and is_recoded(edit.old.spec, edit.new.spec)
         if _is_new_argument(edit) and (cannot_wait or not self._waits(edit, change)):
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
@@ -470,7 +470,7 @@ class Changes:
                 f"or retired=['{edit.name}'] if that is another field.",
             )
         writer, reader = (edit.new, edit.old) if is_result else (edit.old, edit.new)
-        if writer and reader and any(it.is_misread for it in unread(writer.shape, reader.shape)):
+        if writer and reader and any(it.is_misread for it in unread(writer.spec, reader.spec)):
             change.refuse(
                 "Between the releases, a value could be taken for another one.",
                 "Keep the name and the value of each enum member. For another type, add a second "
@@ -576,7 +576,7 @@ class Changes:
                     self._judge_new_jobs(root, queue, jobs)
 
     def _job(self, name: str, label: str, old: str, new: str) -> Edit:
-        return Edit(name, label, Part(self.old.shape(old)), Part(self.new.shape(new)))
+        return Edit(name, label, Part(self.old.spec(old)), Part(self.new.spec(new)))
 
     def _judge_new_jobs(self, root: Edit, queue: str, jobs: str) -> None:
         for edit, change in self._edits(root):
@@ -639,11 +639,11 @@ def _fails(
     # A caller leaves out an argument that it was not given, and a model's unset field.
     if writer.optional and not reader.optional and (is_argument or not writer.default):
         return True
-    found = [*unread(writer.shape, reader.shape)]
+    found = [*unread(writer.spec, reader.spec)]
     if change is None or not all(each.depends for each in found):
         return bool(found)
     if found:
-        change.assume(Condition.VALID, f"{change.name} is a valid {reader.shape}")
+        change.assume(Condition.VALID, f"{change.name} is a valid {reader.spec}")
     return False
 
 
@@ -662,9 +662,9 @@ def _widening(edit: Edit) -> tuple[str, ...]:
     """Return the values that only the new type has, if it also takes all of the old one's."""
     if edit.old is None or edit.new is None:
         return ()
-    if any(not each.is_misread for each in unread(edit.old.shape, edit.new.shape)):
+    if any(not each.is_misread for each in unread(edit.old.spec, edit.new.spec)):
         return ()
-    return tuple(dict.fromkeys(each.values for each in unread(edit.new.shape, edit.old.shape)))
+    return tuple(dict.fromkeys(each.values for each in unread(edit.new.spec, edit.old.spec)))
 
 
 def _sentence(edit: Edit) -> str:
@@ -672,14 +672,14 @@ def _sentence(edit: Edit) -> str:
     if old is None or new is None:
         return f"{edit.label} is {'new' if old is None else 'deleted'}."
     found = [f"was named {old.names[-1]}"] if old.names != new.names else []
-    if str(old.shape) != str(new.shape):
-        found.append(f"was {old.shape}, and is {new.shape}")
-    elif enums := [each.values for each in unread(old.shape, new.shape) if each.is_misread]:
+    if str(old.spec) != str(new.spec):
+        found.append(f"was {old.spec}, and is {new.spec}")
+    elif enums := [each.values for each in unread(old.spec, new.spec) if each.is_misread]:
         return (
             f"{edit.label} changes its meaning: values of {listed(enums)} belong to other members."
         )
     else:
-        for verb, pair in ("gains", (new.shape, old.shape)), ("loses", (old.shape, new.shape)):
+        for verb, pair in ("gains", (new.spec, old.spec)), ("loses", (old.spec, new.spec)):
             values = [each.values for each in unread(*pair) if not each.is_misread]
             found += [f"{verb} {listed(values)}"] if values else []
         if len({each.partition(" ")[2] for each in found[-2:]}) < len(found[-2:]):

@@ -33,7 +33,7 @@ from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.marks import without_marks
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import Part, Shape, ValueTypeError
+from raft.objects.durable.values.specs import Part, TypeSpec, ValueTypeError
 from raft.objects.methods import Refusal as RefusalError
 from raft.objects.release import constraints
 from raft.objects.release.description import (
@@ -96,36 +96,36 @@ def _initial_digests(served: Served) -> Iterator[tuple[str, str]]:
                 yield field.stored_name, sha256(content).hexdigest()[:8]
 
 
-def _shape(converter: Converter, own: Shape | None = None) -> Shape:
-    """Return the shape of a converter, in which the fields of records have their constraints."""
-    shape = own or converter.shape()
-    if shape.back:
-        return shape
+def _spec(converter: Converter, own: TypeSpec | None = None) -> TypeSpec:
+    """Return the spec of a converter, in which the fields of records have their constraints."""
+    spec = own or converter.spec()
+    if spec.back:
+        return spec
     fields: dict[str, Part] = {}
     if isinstance(converter, Record):
         for slot in converter.slots:
-            part = shape.fields[slot.stored_name]
+            part = spec.fields[slot.stored_name]
             inner, found = (
-                _shape(slot.converter, part.shape),
+                _spec(slot.converter, part.spec),
                 constraints.of_field(converter.cls, slot.name),
             )
             fields[slot.stored_name] = Constrained(
                 inner, part.optional, part.default, part.names, constraints=found
             )
-    return replace(shape, items=tuple(map(_shape, converter.items, shape.items)), fields=fields)
+    return replace(spec, items=tuple(map(_spec, converter.items, spec.items)), fields=fields)
 
 
 def _field(field: Field) -> Part:
-    shape, hint = _shape(field.converter), field.types[-1]
+    spec, hint = _spec(field.converter), field.types[-1]
     if field.is_table:
-        shape, hint = Shape("table", (field.key_shape, shape)), GenericAlias(dict, field.types)
-    return Constrained(shape, names=(field.name,), constraints=constraints.of_annotation(hint))
+        spec, hint = TypeSpec("table", (field.key_spec, spec)), GenericAlias(dict, field.types)
+    return Constrained(spec, names=(field.name,), constraints=constraints.of_annotation(hint))
 
 
 def _index(definition: Definition, writer: _Writer) -> Index:
     return Index(
         definition.field.stored_name,
-        writer.type(definition.values.key_shape),
+        writer.type(definition.values.key_spec),
         definition.is_unique,
         "" if definition.target is None else definition.target.stored_name,
     )
@@ -134,7 +134,7 @@ def _index(definition: Definition, writer: _Writer) -> Index:
 def _method(operation: Operation, writer: _Writer) -> Method:
     arguments = {
         name: Constrained(
-            _shape(converter),
+            _spec(converter),
             name not in operation.required,
             constraints=constraints.of_annotation(operation.hints[name]),
         )
@@ -142,7 +142,7 @@ def _method(operation: Operation, writer: _Writer) -> Method:
     }
     return Method(
         "command" if operation.is_command else "query",
-        writer.type(_shape(operation.result)),
+        writer.type(_spec(operation.result)),
         writer.members(arguments),
         "" if operation.name == operation.stored_name else operation.name,
         bool(operation.recurrence),
@@ -161,7 +161,7 @@ def _refusal(refusal: RefusalType, renamed: Mapping[str, str], writer: _Writer) 
     for each in listed(kind) if refusal.has_fields else ():
         defaults = each.default, getattr(each, "default_factory", attrs.NOTHING)
         is_optional = not each.init or any(it not in missing for it in defaults)
-        fields[each.name] = Part(_shape(refusal.fields[each.name]), is_optional)
+        fields[each.name] = Part(_spec(refusal.fields[each.name]), is_optional)
     return Refusal(
         [RefusalType(each, renamed).stored_name for each in bases],
         writer.members(fields),
@@ -171,30 +171,30 @@ def _refusal(refusal: RefusalType, renamed: Mapping[str, str], writer: _Writer) 
 
 def _queues(kind: Any, workers: Sequence[Worker], writer: _Writer) -> dict[str, Queue]:
     renamed = renamed_in_bases(kind)
-    enqueued: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
-    handled: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
+    enqueued: defaultdict[str, dict[str, TypeSpec]] = defaultdict(dict)
+    handled: defaultdict[str, dict[str, TypeSpec]] = defaultdict(dict)
     for queue, cls in enqueued_by(kind):
         with suppress(ValueTypeError):
-            if (shape := _shape(converter_of(cls, renamed))).kind == "record":
-                enqueued[queue][shape.tag] = shape
+            if (spec := _spec(converter_of(cls, renamed))).kind == "record":
+                enqueued[queue][spec.tag] = spec
     for dispatcher in (it for worker in workers for it in worker._dispatchers()):
         queue = dispatcher.queue
         for tag, hint in dispatcher.hints().items():
-            shape = _shape(converter_of(hint, renamed))
-            handled[queue][tag and shape.tag] = shape
+            spec = _spec(converter_of(hint, renamed))
+            handled[queue][tag and spec.tag] = spec
         for tag in enqueued[queue].keys() - handled[queue].keys():
             with suppress(LookupError):
                 hint = dispatcher.hint_for(all_names(tag, renamed))
-                handled[queue][tag] = _shape(converter_of(hint, renamed))
+                handled[queue][tag] = _spec(converter_of(hint, renamed))
 
-    def written(shapes: Mapping[str, Shape]) -> dict[str, str]:
-        return {tag: writer.type(shapes[tag]) for tag in sorted(shapes)}
+    def written(specs: Mapping[str, TypeSpec]) -> dict[str, str]:
+        return {tag: writer.type(specs[tag]) for tag in sorted(specs)}
 
     return {at: Queue(written(enqueued[at]), written(handled[at])) for at in sorted(enqueued)}
 
 
 class _Writer:
-    """Writes shapes as strings, and collects the `types` that those name."""
+    """Writes specs as strings, and collects the `types` that those name."""
 
     def __init__(self, retired: Sequence[str]) -> None:
         self.types: dict[str, Type] = {}
@@ -206,37 +206,37 @@ class _Writer:
             name = (at, *part.names)[-1]
             default = to_json(without_marks(unpack(part.default))[0]) if part.default else UNSET
             is_optional = part.optional and not part.default
-            text, declared = self.type(part.shape, depth), constraints_of(part)
+            text, declared = self.type(part.spec, depth), constraints_of(part)
             found[at] = Member(text, name * (name != at), is_optional, default, declared)
         return found
 
-    def type(self, shape: Shape, depth: int = 0) -> str:
-        if shape.tagged:
-            return f"tagged[{self.type(replace(shape, tagged=False), depth)}]"
+    def type(self, spec: TypeSpec, depth: int = 0) -> str:
+        if spec.tagged:
+            return f"tagged[{self.type(replace(spec, tagged=False), depth)}]"
         # The order within a union or a Literal depends on the caches of `typing`.
-        is_union = shape.kind == "union"
-        inner = sorted(shape.items, key=_place_in_union) if is_union else shape.items
+        is_union = spec.kind == "union"
+        inner = sorted(spec.items, key=_place_in_union) if is_union else spec.items
         items = [self.type(each, depth) for each in inner]
-        if shape == Shape(shape.kind, shape.items):
+        if spec == TypeSpec(spec.kind, spec.items):
             if is_union and items[1:]:
                 return " | ".join(items)
-            if shape.kind in KINDS:
-                return f"{shape.kind}[{', '.join(items)}]" if items else shape.kind
+            if spec.kind in KINDS:
+                return f"{spec.kind}[{', '.join(items)}]" if items else spec.kind
         found = Type(
-            shape.kind,
+            spec.kind,
             items,
-            self.members(shape.fields, depth + 1),
-            [*map(to_json, sorted(shape.values, key=ascii))],
-            {name: to_json(each) for name, each in shape.members.items()},
-            shape.name,
+            self.members(spec.fields, depth + 1),
+            [*map(to_json, sorted(spec.values, key=ascii))],
+            {name: to_json(each) for name, each in spec.members.items()},
+            spec.name,
             # Only `retired` needs a base's name, and those of libraries vary with their versions.
-            [*shape.classes[:1], *filter(self._owners.__contains__, shape.classes[1:])],
-            shape.recursive,
-            shape.back and depth + 2 - shape.back,
-            shape.extras,
+            [*spec.classes[:1], *filter(self._owners.__contains__, spec.classes[1:])],
+            spec.recursive,
+            spec.back and depth + 2 - spec.back,
+            spec.extras,
         )
-        name = (*shape.classes, "Literal" if shape.kind == "enum" else shape.kind)[0]
-        return self._label(re.sub(r"[][,| ]", "_", name) + "^" * bool(shape.back), found)
+        name = (*spec.classes, "Literal" if spec.kind == "enum" else spec.kind)[0]
+        return self._label(re.sub(r"[][,| ]", "_", name) + "^" * bool(spec.back), found)
 
     def _label(self, name: str, found: Type) -> str:
         """Return the key of a type. Namesakes, and the uses of a generic class, get numbers."""
@@ -249,5 +249,5 @@ class _Writer:
         )
 
 
-def _place_in_union(shape: Shape) -> tuple[bool, str]:
-    return shape.kind == "None", shape.tag
+def _place_in_union(spec: TypeSpec) -> tuple[bool, str]:
+    return spec.kind == "None", spec.tag

@@ -6,7 +6,7 @@ a `name` where the code has another one.
 
 A type is a string such as `list[Line] | None`. Each word in it is one of `KINDS`, or a key of
 `types`. `tagged[X]` is a member of a union that is stored with its tag. The attributes of a `Type`
-are those of a `Shape`, except that `back` is 1 + the number of records that have begun since the
+are those of a `TypeSpec`, except that `back` is 1 + the number of records that have begun since the
 definition. So a class has one entry, however deeply it is nested. A value that JSON cannot hold is
 `{"$msgpack": its encoding in hex}`.
 
@@ -31,7 +31,7 @@ from msgspec.structs import replace
 
 from raft.objects.durable.values import pack, unpack
 from raft.objects.durable.values.annotations import MOST_RECORDS
-from raft.objects.durable.values.shapes import Part, Shape
+from raft.objects.durable.values.specs import Part, TypeSpec
 from raft.objects.release.constraints import Constraints
 
 FORMAT: Final = 3
@@ -153,8 +153,8 @@ class Description(Struct, omit_defaults=True):
         """Return the content of its file."""
         return json.dumps(msgspec.to_builtins(self), indent=2, sort_keys=True) + "\n"
 
-    def shape(self, text: str, depth: int = 0) -> Shape:
-        """Return the shape of a type within `depth` records."""
+    def spec(self, text: str, depth: int = 0) -> TypeSpec:
+        """Return the spec of a type within `depth` records."""
         words = ["", *re.findall(f"[][,|]|{_WORD}", text)[::-1]]
         found = self._union(words, depth)
         if words != [""]:
@@ -167,7 +167,7 @@ class Description(Struct, omit_defaults=True):
         for at, each in members.items():
             default = b"" if each.default is UNSET else pack(_sorted(from_json(each.default)))
             found[at] = Constrained(
-                self.shape(each.type, depth),
+                self.spec(each.type, depth),
                 each.optional or bool(default),
                 default,
                 (each.name or at,),
@@ -175,32 +175,32 @@ class Description(Struct, omit_defaults=True):
             )
         return found
 
-    def _union(self, words: list[str], depth: int) -> Shape:
+    def _union(self, words: list[str], depth: int) -> TypeSpec:
         members = [self._member(words, depth)]
         while words[-1] == "|":
             words.pop()
             members.append(self._member(words, depth))
-        return Shape("union", tuple(members)) if members[1:] else members[0]
+        return TypeSpec("union", tuple(members)) if members[1:] else members[0]
 
-    def _member(self, words: list[str], depth: int) -> Shape:
+    def _member(self, words: list[str], depth: int) -> TypeSpec:
         if (word := words.pop()) not in KINDS:
             return self._named(word, depth)
-        items: list[Shape] = []
+        items: list[TypeSpec] = []
         while words[-1] == ("," if items else "["):
             words.pop()
             items.append(self._union(words, depth))
         if (items and words.pop() != "]") or len(items) != _ITEM_COUNTS.get(word, len(items)):
             raise ValueError(f"the items of a {word} are malformed")
-        return replace(items[0], tagged=True) if word == "tagged" else Shape(word, tuple(items))
+        return replace(items[0], tagged=True) if word == "tagged" else TypeSpec(word, tuple(items))
 
-    def _named(self, word: str, depth: int) -> Shape:
+    def _named(self, word: str, depth: int) -> TypeSpec:
         if (found := self.types.get(word)) is None:
             raise ValueError(f"the type {word!r} is not defined")
         if len(found.items) != _ITEM_COUNTS.get(found.kind, len(found.items)):
             raise ValueError(f"the items of {word!r} are malformed")
-        return Shape(
+        return TypeSpec(
             found.kind,
-            tuple(self.shape(each, depth) for each in found.items),
+            tuple(self.spec(each, depth) for each in found.items),
             self.parts(found.fields, depth + 1),
             tuple(map(from_json, found.values)),
             {name: from_json(each) for name, each in found.members.items()},

@@ -13,7 +13,7 @@ from raft.objects.durable.schema.compatibility import (
     renamed_fields,
     successor,
 )
-from raft.objects.durable.values.shapes import Part, Shape
+from raft.objects.durable.values.specs import Part, TypeSpec
 from raft.objects.release.description import constraints_of
 
 _ARRAYS: Final = frozenset({"list", "set"})
@@ -34,7 +34,7 @@ class Edit(NamedTuple):
     old: Part | None
     new: Part | None
     key: str = ""
-    records: tuple[Shape, Shape] | None = None
+    records: tuple[TypeSpec, TypeSpec] | None = None
     successor: str = ""
 
 
@@ -43,7 +43,7 @@ def edits_in(edit: Edit, retired: Collection[str]) -> Iterator[Edit]:
     if edit.old is None or edit.new is None:
         yield edit
         return
-    inner = [*_edits_of_records(edit.old.shape, edit.new.shape, retired)]
+    inner = [*_edits_of_records(edit.old.spec, edit.new.spec, retired)]
     # A default that is a record changes with each edit of its class, and would repeat that edit.
     old = replace(edit.old, default=edit.new.default) if inner else edit.old
     if _surface(old) != _surface(edit.new):
@@ -51,7 +51,9 @@ def edits_in(edit: Edit, retired: Collection[str]) -> Iterator[Edit]:
     yield from inner
 
 
-def _edits_of_records(before: Shape, after: Shape, retired: Collection[str]) -> Iterator[Edit]:
+def _edits_of_records(
+    before: TypeSpec, after: TypeSpec, retired: Collection[str]
+) -> Iterator[Edit]:
     for old, new in record_pairs(before, after):
         renamed = renamed_fields(old.fields, new.fields, new.classes, retired)
         successors = {each.former: each.name for each in renamed.values()}
@@ -63,10 +65,10 @@ def _edits_of_records(before: Shape, after: Shape, retired: Collection[str]) -> 
 
 
 def _surface(part: Part) -> object:
-    shape = _without_fields(part.shape)
+    spec = _without_fields(part.spec)
     return (
-        shape.outline(),
-        str(shape),
+        spec.outline(),
+        str(spec),
         part.optional,
         part.default,
         part.names,
@@ -74,12 +76,12 @@ def _surface(part: Part) -> object:
     )
 
 
-def _without_fields(shape: Shape) -> Shape:
-    items = tuple(map(_without_fields, shape.items))
-    return replace(shape, items=items, fields={}, back=min(shape.back, 1))
+def _without_fields(spec: TypeSpec) -> TypeSpec:
+    items = tuple(map(_without_fields, spec.items))
+    return replace(spec, items=items, fields={}, back=min(spec.back, 1))
 
 
-def record_pairs(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
+def record_pairs(old: TypeSpec, new: TypeSpec) -> Iterator[tuple[TypeSpec, TypeSpec]]:
     """Yield the outermost records of `old`, each with the record of `new` that reads it."""
     for member in old.alternatives:
         if (found := _reader_of(member, new)) is None or member.back or found.back:
@@ -90,7 +92,7 @@ def record_pairs(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
             yield from record_pairs(*pair)
 
 
-def _reader_of(member: Shape, reader: Shape) -> Shape | None:
+def _reader_of(member: TypeSpec, reader: TypeSpec) -> TypeSpec | None:
     if member.kind in _ARRAYS and not member.tagged:
         for each in reader.alternatives:
             if each.kind in _ARRAYS and not each.tagged:
@@ -111,7 +113,7 @@ class Unread(NamedTuple):
     depends: bool = False
 
 
-def unread(writer: Shape, reader: Shape) -> Iterator[Unread]:
+def unread(writer: TypeSpec, reader: TypeSpec) -> Iterator[Unread]:
     """Yield what `reader` does not take from `writer` in a call or a job.
 
     A node's rules for rows decide, except that no recorded types come with such a value.
@@ -130,7 +132,7 @@ def unread(writer: Shape, reader: Shape) -> Iterator[Unread]:
                 yield from unread(*pair)
 
 
-def is_recoded(old: Shape, new: Shape) -> bool:
+def is_recoded(old: TypeSpec, new: TypeSpec) -> bool:
     """Return whether the wider type `new` sends a value of `old` in another form: 1 as 1.0."""
     return any(
         member.kind == "int" and "float" in new.plain_types
@@ -140,7 +142,7 @@ def is_recoded(old: Shape, new: Shape) -> bool:
     )
 
 
-def _of_members(writer: Shape, reader: Shape) -> Iterator[Unread]:
+def _of_members(writer: TypeSpec, reader: TypeSpec) -> Iterator[Unread]:
     if writer.kind not in ("enum", "flag"):
         return
     problems = Comparison("", ()).problems
@@ -154,7 +156,7 @@ def _of_members(writer: Shape, reader: Shape) -> Iterator[Unread]:
             yield Unread(next(names, repr(value)))
 
 
-def _of_other_kind(member: Shape, reader: Shape) -> Iterator[Unread]:
+def _of_other_kind(member: TypeSpec, reader: TypeSpec) -> Iterator[Unread]:
     """Judge a member for which `reader` has none of its kind, by their plain forms."""
     texts = [it.kind for it in reader.alternatives if "str" in it.plain_types and it.kind != "any"]
     if member.kind == "any" or (member.kind == "str" and texts and not member.tagged):
@@ -163,7 +165,7 @@ def _of_other_kind(member: Shape, reader: Shape) -> Iterator[Unread]:
         yield Unread(str(member))
 
 
-def _is_ambiguous(member: Shape, own: Shape, reader: Shape) -> bool:
+def _is_ambiguous(member: TypeSpec, own: TypeSpec, reader: TypeSpec) -> bool:
     """Return whether another member of a union may take a value that comes without its tag."""
     for rival in reader.alternatives:
         is_number = "int" in member.plain_types and rival.kind in ("float", "Decimal")

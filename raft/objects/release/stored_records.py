@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from raft.objects.durable.values.shapes import Shape
+from raft.objects.durable.values.specs import TypeSpec
 from raft.objects.release.description import Description
 
 
@@ -24,16 +24,16 @@ class StoredRecords:
         self.fields: defaultdict[str, set[str]] = defaultdict(set)
         for part in description.parts(description.fields).values():
             self.fields[part.names[-1]].add(part.names[-1])
-            row = part.shape.items[1] if part.shape.kind == "table" else part.shape
+            row = part.spec.items[1] if part.spec.kind == "table" else part.spec
             for each in row.alternatives:
                 self._add(each, is_nested=False)
 
-    def _add(self, shape: Shape, is_nested: bool) -> None:
-        if shape.kind == "record":
-            self.tags.add(shape.tag)
+    def _add(self, spec: TypeSpec, is_nested: bool) -> None:
+        if spec.kind == "record":
+            self.tags.add(spec.tag)
             if is_nested:
-                self.nested.add(shape.tag)
-        for part in shape.fields.values():
-            self.fields[part.names[-1]].add(f"{shape}.{part.names[-1]}")
-        for each in (*shape.items, *(it.shape for it in shape.fields.values())):
+                self.nested.add(spec.tag)
+        for part in spec.fields.values():
+            self.fields[part.names[-1]].add(f"{spec}.{part.names[-1]}")
+        for each in (*spec.items, *(it.spec for it in spec.fields.values())):
             self._add(each, is_nested=True)

@@ -16,7 +16,7 @@ from raft.errors import BadConfiguration, CommandError
 from raft.internal_interfaces import SwitchFailed
 from raft.objects.durable.values.annotations import converter_of
 from raft.objects.durable.values.converters import READING, Dumping, pack, unpack
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 from tests.objects.durable.former_programs import EDITS, ENUMS, PLACES, TYPES, WRAPPERS, Program
 from tests.objects.durable.releases import Release, module_of
 from tests.objects.durable.test_migrations import migrating

@@ -170,7 +170,7 @@ def test_a_value_comes_back_the_same_as_argument_row_result_and_json(hint):
         as_json = json.loads(json.dumps(to_json(node, value), allow_nan=False))
         found = [release.proxy.put(value), release.proxy.get(), JsonInput().value(node, as_json)]
         ((_, row),) = release.machine.store["rows"].forwards(b"")
-        without_class = json.dumps(json_of(node.shape(), row, False), allow_nan=False)
+        without_class = json.dumps(json_of(node.spec(), row, False), allow_nan=False)
         found.append(JsonInput().value(node, json.loads(without_class)))
         assert [repr(each) for each in found] == [repr(value)] * 4
         assert release.do("self.rows[1]").last_writes == []

@@ -17,7 +17,7 @@ from raft.objects.durable.callers.tracing import Stored, dumping_with, maps_in
 from raft.objects.durable.values.containers import ARRAYS
 from raft.objects.durable.values.converters import READING, VALUE, is_wrapper
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 from raft.objects.durable.values.unknown_fields import UnknownFields
 
 _IS_RECORD: Final[Any] = object()

@@ -23,7 +23,7 @@ from raft.objects.durable.state.index_entries import (
     split,
 )
 from raft.objects.durable.values import keys
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 from raft.objects.table import MISSING, SortedRows
 
 STEP_VALUES: Final = 1000

@@ -12,7 +12,7 @@ from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.values.annotations import converter_of
 from raft.objects.durable.values.converters import Converter, Loading
 from raft.objects.durable.values.json_forms import spelled_out, to_json
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 from raft.objects.methods import Refusal
 
 _READING: Final = Loading(is_json=True)

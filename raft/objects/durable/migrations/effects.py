@@ -63,12 +63,12 @@ class Effects:
         for heading, chosen in sorted(self._chosen.items()):
             for field, key in chosen:
                 rows = [each[field.table].get(key) for each in states]
-                shapes = [each[field.stored_name].shape for each in types]
+                specs = [each[field.stored_name].spec for each in types]
                 shown = [
                     row
                     if row is MISSING
                     else json_of(it.items[1] if field.is_table else it, row, False)
-                    for it, row in zip(shapes, rows, strict=True)
+                    for it, row in zip(specs, rows, strict=True)
                 ]
                 name = f"{field.name}[{keys.decode(key)!r}]" if field.is_table else field.name
                 found.append(RowSample(heading, name, *shown))

@@ -26,7 +26,7 @@ from raft.objects.durable.reader.look_ups import searched_keys
 from raft.objects.durable.schema.styles import ENUM_BASES, choice_of, style_of
 from raft.objects.durable.values.converters import READING, Converter, Dumping, FormerValue
 from raft.objects.durable.values.scalars import Choice
-from raft.objects.durable.values.shapes import Shape, ValueTypeError
+from raft.objects.durable.values.specs import TypeSpec, ValueTypeError
 from raft.objects.table import MISSING
 
 _DATA_TYPES: Final = (str, int, float)
@@ -43,18 +43,18 @@ class FormerEnum:
             did with the former members.
     """
 
-    def __init__(self, shape: Shape, code: PresentCode) -> None:
-        self.shape, self._code, style = shape, code, shape.style
-        self.name = style.name if style else str(shape)
-        self.own: Any = code.enums.get(shape.name) or code.enums.get(self.name)
+    def __init__(self, spec: TypeSpec, code: PresentCode) -> None:
+        self.spec, self._code, style = spec, code, spec.style
+        self.name = style.name if style else str(spec)
+        self.own: Any = code.enums.get(spec.name) or code.enums.get(self.name)
         self._choice = choice_of(self.own) if self.own else None
         own_style = style_of(self._choice) if self._choice else None
         self._style = style = style or own_style
-        self.base = style.base if style else "Flag" if shape.kind == "flag" else "Enum"
+        self.base = style.base if style else "Flag" if spec.kind == "flag" else "Enum"
         self.is_known = style is not None and not style.is_custom and self.base != "by name"
         own = self._choice.head().members if self._choice else {}
         self.own_values: dict[str, Any] = own
-        self.is_renumbered = any(own.get(at, it) != it for at, it in shape.members.items())
+        self.is_renumbered = any(own.get(at, it) != it for at, it in spec.members.items())
         self.is_data = self.base not in ("Enum", "Flag", "by name")
         is_rebased = self.own is not None and issubclass(self.own, _DATA_TYPES) != self.is_data
         self.has_moved = self.is_renumbered or is_rebased
@@ -68,7 +68,7 @@ class FormerEnum:
         """The names of the members that can be given as this code's members."""
         if self._choice is None or not self._has_own_style:
             return set()
-        former, own = self.shape.members, self.own_values
+        former, own = self.spec.members, self.own_values
         # After a renumbering, even a member that has kept its value has another place in the order.
         if self.is_renumbered:
             return set()
@@ -83,14 +83,14 @@ class FormerEnum:
         base = ENUM_BASES.get(self.base, enum.Enum)
         mixin = base if base in _DATA_TYPES else None
         make: Any = enum.Enum if mixin else base
-        options = {"boundary": enum.KEEP} if self.shape.kind == "flag" else {}
-        return make(self.name, self.shape.members, type=mixin, **options)
+        options = {"boundary": enum.KEEP} if self.spec.kind == "flag" else {}
+        return make(self.name, self.spec.members, type=mixin, **options)
 
-    def choice_for(self, make: Any, shape: Shape) -> Choice:
+    def choice_for(self, make: Any, spec: TypeSpec) -> Choice:
         """Return a converter for the enum of a key."""
-        if shape.name not in self._choices:
-            self._choices[shape.name] = choice_of(make(str(shape), shape.members))
-        return self._choices[shape.name]
+        if spec.name not in self._choices:
+            self._choices[spec.name] = choice_of(make(str(spec), spec.members))
+        return self._choices[spec.name]
 
     def member(self, plain: Any) -> Any:
         """Return what a migration gets for a stored value."""
@@ -102,12 +102,12 @@ class FormerEnum:
         """Do what `member` does, for a model that held the values of its enums."""
         if self.base == "by name":
             return self.member(plain).value
-        if self.has_moved and (self.shape.kind == "flag" or plain in self.shape.members.values()):
+        if self.has_moved and (self.spec.kind == "flag" or plain in self.spec.members.values()):
             return MovedValue(self, self.cls(plain))
         return plain
 
     def _new_member(self, plain: Any) -> Any:
-        former, is_flag = self.shape.members, self.shape.kind == "flag"
+        former, is_flag = self.spec.members, self.spec.kind == "flag"
         names = [name for name, each in former.items() if each == plain]
         if is_flag and self._kept and self.own.__members__.keys() == former.keys():
             return self.own(plain)
@@ -148,7 +148,7 @@ class FormerEnum:
 
     def _same_flags(self, cls: Any, member: FormerMember) -> list[Any]:
         with suppress(KeyError, TypeError):
-            if self.shape.kind == "flag" and issubclass(cls, enum.Flag):
+            if self.spec.kind == "flag" and issubclass(cls, enum.Flag):
                 return [reduce(operator.or_, (cls[it.name] for it in member._raft_real), cls(0))]
         return []
 
@@ -158,7 +158,7 @@ class FormerEnum:
         for name in former:
             if names.get(name) is other:
                 return former[name]
-        if isinstance(other, enum.Flag) and self.shape.kind == "flag":
+        if isinstance(other, enum.Flag) and self.spec.kind == "flag":
             parts = [former.get(each.name) for each in other]
             return None if None in parts else reduce(operator.or_, parts, self.cls(0))
         # A text that stays is the same member under a new name. A number may have been reused.
@@ -193,11 +193,11 @@ class FormerMember(FormerValue):
             raise ValueTypeError(problem, self._raft_enum.remedy)
         return converter.dump(self._raft_real.value, Dumping(), None)
 
-    def _raft_key(self, shape: Shape) -> Any:
-        if not shape.members:
+    def _raft_key(self, spec: TypeSpec) -> Any:
+        if not spec.members:
             return self._raft_real
-        make: Any = enum.Flag if shape.kind == "flag" else enum.Enum
-        return self._raft_plain(self._raft_enum.choice_for(make, shape))
+        make: Any = enum.Flag if spec.kind == "flag" else enum.Enum
+        return self._raft_plain(self._raft_enum.choice_for(make, spec))
 
     def _raft_known(self) -> Any:
         if not (former := self._raft_enum).is_known:

@@ -24,7 +24,7 @@ from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.durable.values.scalars import Choice
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 
 
 class PresentCode:

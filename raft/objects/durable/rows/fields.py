@@ -22,7 +22,7 @@ from raft.objects.durable.values.marks import EXTRAS
 from raft.objects.durable.values.models import models_in
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.scalars import Choice
-from raft.objects.durable.values.shapes import Release, Shape, ValueTypeError, fingerprint
+from raft.objects.durable.values.specs import Release, TypeSpec, ValueTypeError, fingerprint
 from raft.objects.table import MISSING, SortedRows
 
 _log = Logger()
@@ -80,7 +80,7 @@ class Field:
         "is_tracked",
         "key",
         "key_converter",
-        "key_shape",
+        "key_spec",
         "lacks_fields",
         "last",
         "name",
@@ -88,7 +88,7 @@ class Field:
         "problem",
         "reading",
         "refusal_count",
-        "shape",
+        "spec",
         "stored_name",
         "table",
         "types",
@@ -103,13 +103,13 @@ class Field:
         self.table = stored_name if self.is_table else FIELDS
         self.key = b"" if self.is_table else stored_name.encode()
         self.place = f"{name}[...]" if self.is_table else name
-        self.shape = self._recorded_rows = self.converter.shape()
+        self.spec = self._recorded_rows = self.converter.spec()
         if self.is_table:
             self.key_converter = converter_of(types[0], renamed)
-            self.key_shape = _key_shape(self.key_converter)
-            self.shape = Shape("table", (self.key_shape, self.shape))
-            self.encode_key = keys.encoder(self.key_shape)
-            self.has_times = bounds.has_times(self.key_shape)
+            self.key_spec = _key_spec(self.key_converter)
+            self.spec = TypeSpec("table", (self.key_spec, self.spec))
+            self.encode_key = keys.encoder(self.key_spec)
+            self.has_times = bounds.has_times(self.key_spec)
             self._typed_key = _key_converter(self.key_converter)
             is_tuple = self.key_converter.kind == "tuple" and "dump" not in vars(self.key_converter)
             self._exact_parts = (
@@ -129,13 +129,13 @@ class Field:
         self.reading = ""
         self.refusal_count = 0
 
-    def learn(self, recorded: Shape, release: Release) -> None:
-        """Prepare to read all that the `recorded` shape of this field covers."""
+    def learn(self, recorded: TypeSpec, release: Release) -> None:
+        """Prepare to read all that the `recorded` spec of this field covers."""
         converter = self.converter
         self._recorded_rows = recorded.items[1] if self.is_table else recorded
         self._column_readers = {}
         converter.learn(self._recorded_rows, release)
-        self.reading = fingerprint(recorded.as_read_by(self.shape))
+        self.reading = fingerprint(recorded.as_read_by(self.spec))
         self.lacks_fields, self.last = release.lacks_fields, (None, None)
         self.is_tracked = converter.is_mutable or release.lacks_fields
         self._decode_fast = self._decode_first
@@ -172,7 +172,7 @@ class Field:
         try:
             found = self.key_of(content)
         except (LookupError, OverflowError, ValueError):
-            raise ValueTypeError(f"it is no valid key like {self.key_shape}") from None
+            raise ValueTypeError(f"it is no valid key like {self.key_spec}") from None
         check.compare(key, found)
         check.encoded(self.key_converter, key)
         return content
@@ -283,16 +283,16 @@ def key_parts(converter: Converter) -> list[Converter] | None:
     return [*converter.items] if converter.kind == "tuple" else None
 
 
-def _key_shape(converter: Converter) -> Shape:
+def _key_spec(converter: Converter) -> TypeSpec:
     if (parts := key_parts(converter)) is not None:
         names = (
             [each.stored_name for each in converter.slots] if isinstance(converter, Record) else []
         )
         positions = {name: at for at, name in enumerate(names)}
-        return Shape("tuple", tuple(map(_key_shape, parts)), members=positions)
+        return TypeSpec("tuple", tuple(map(_key_spec, parts)), members=positions)
     if converter.kind == "list" and converter.classes[0] is tuple:
-        return Shape("list", (_key_shape(converter.items[0]),))
-    return Shape("mutable list") if converter.kind == "list" else converter.head()
+        return TypeSpec("list", (_key_spec(converter.items[0]),))
+    return TypeSpec("mutable list") if converter.kind == "list" else converter.head()
 
 
 def _key_converter(converter: Converter) -> Callable[[Any, Loading], Any] | None:

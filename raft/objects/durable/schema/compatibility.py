@@ -1,4 +1,4 @@
-"""The rules by which a field's type may change, and the shape that then covers both releases."""
+"""The rules by which a field's type may change, and the spec that then covers both releases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.marks import without_marks
-from raft.objects.durable.values.shapes import Part, Release, Shape, fingerprint
+from raft.objects.durable.values.specs import Part, Release, TypeSpec, fingerprint
 
 _PLAIN_KINDS: Final = frozenset("None bool int float str bytes list dict any union".split())
 """The kinds that are read as they were written if their type becomes `Any`."""
@@ -25,12 +25,12 @@ class Comparison:
         former = former if has_rows else f"the value of `[(_, value)] = {former}`"
         self._migrate = f"raise `version`, and convert {former} in a @migration"
 
-    def problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
-        """Yield each problem, with its remedy, of code with the shape `new` and values of `old`."""
+    def problems(self, old: TypeSpec, new: TypeSpec, path: str) -> Iterator[str]:
+        """Yield each problem, with its remedy, of code with the spec `new` and values of `old`."""
         if old.kind == new.kind == "table":
             yield from self._key_problems(old.items[0], new.items[0], path)
             old, new = old.items[1], new.items[1]
-        taken: list[Shape] = []
+        taken: list[TypeSpec] = []
         for before in old.alternatives:
             if (after := successor(before, new)) is not None:
                 yield from _ambiguities(before, after, new, path) if self._has_callers else ()
@@ -38,14 +38,14 @@ class Comparison:
             elif not is_absorbed(before, new):
                 yield self._lost_member(before, old, new, path, taken)
 
-    def _key_problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
+    def _key_problems(self, old: TypeSpec, new: TypeSpec, path: str) -> Iterator[str]:
         if _key_types(old) != _key_types(new):
             yield f"the keys of {path} were {old}, and are {new}: undo that, or {self._migrate}"
         else:
             yield from self.problems(old, new, f"the keys of {path}")
 
     def _lost_member(
-        self, lost: Shape, old: Shape, new: Shape, path: str, taken: list[Shape]
+        self, lost: TypeSpec, old: TypeSpec, new: TypeSpec, path: str, taken: list[TypeSpec]
     ) -> str:
         known = {each.tag for each in old.alternatives}
         found = [it for it in new.alternatives if it.kind == lost.kind and it.tag not in known]
@@ -61,7 +61,7 @@ class Comparison:
                 )
         return f"{text}: undo that and use a new field, or {self._migrate}"
 
-    def _member_problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
+    def _member_problems(self, old: TypeSpec, new: TypeSpec, path: str) -> Iterator[str]:
         if (old.back, len(old.items)) != (new.back, len(new.items)):
             yield f"{path} was {old}, and is {new}: undo that, or {self._migrate}"
             return
@@ -79,7 +79,7 @@ class Comparison:
             yield from self.problems(one, other, path)
         yield from self._field_problems(old, new, path)
 
-    def _field_problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
+    def _field_problems(self, old: TypeSpec, new: TypeSpec, path: str) -> Iterator[str]:
         renamings = renamed_fields(old.fields, new.fields, new.classes, self._retired)
         for name, part in new.fields.items():
             before, place = old.fields.get(name), f"{path}.{part.names[-1]}"
@@ -92,7 +92,7 @@ class Comparison:
                     f"make it NotRequired in a TypedDict. Or {self._migrate}"
                 )
             elif before is not None:
-                yield from self.problems(before.shape, part.shape, place)
+                yield from self.problems(before.spec, part.spec, place)
         formers = {each.former for each in renamings.values()}
         for name, part in old.fields.items():
             if not (name in new.fields or part.optional or name in formers):
@@ -103,7 +103,7 @@ class Comparison:
                 )
 
 
-def _ambiguities(before: Shape, after: Shape, new: Shape, path: str) -> Iterator[str]:
+def _ambiguities(before: TypeSpec, after: TypeSpec, new: TypeSpec, path: str) -> Iterator[str]:
     """Yield a problem if an older caller's value would arrive as another member of a union."""
     # An untagged string is read as a `str`, and a record is told by its fields.
     if after.tagged and not before.tagged and before.kind not in ("str", "record"):
@@ -113,7 +113,7 @@ def _ambiguities(before: Shape, after: Shape, new: Shape, path: str) -> Iterator
         )
 
 
-def _reused_numbers(old: Shape, new: Shape, path: str) -> Iterator[str]:
+def _reused_numbers(old: TypeSpec, new: TypeSpec, path: str) -> Iterator[str]:
     """Yield a problem for each member with the number of a deleted one, as `auto()` assigns it."""
     kept = [value for name, value in old.members.items() if name in new.members]
     gone = {it: name for name, it in old.members.items() if type(it) is int and it not in kept}
@@ -126,7 +126,7 @@ def _reused_numbers(old: Shape, new: Shape, path: str) -> Iterator[str]:
             )
 
 
-def has_moved_members(old: Shape, new: Shape) -> bool:
+def has_moved_members(old: TypeSpec, new: TypeSpec) -> bool:
     """Return whether `new` would read a value of `old` as another member of an enum or a key."""
     for before in old.alternatives:
         if (after := successor(before, new)) is None:
@@ -134,7 +134,7 @@ def has_moved_members(old: Shape, new: Shape) -> bool:
         if any(after.members.get(name, it) != it for name, it in before.members.items()):
             return True
         fields = [
-            (it.shape, after.fields[at].shape)
+            (it.spec, after.fields[at].spec)
             for at, it in before.fields.items()
             if at in after.fields
         ]
@@ -144,12 +144,12 @@ def has_moved_members(old: Shape, new: Shape) -> bool:
     return False
 
 
-def _key_types(shape: Shape) -> object:
-    kind = min(shape.plain_types) if shape.kind in ("enum", "flag") else shape.kind
-    return kind, [_key_types(each) for each in shape.items]
+def _key_types(spec: TypeSpec) -> object:
+    kind = min(spec.plain_types) if spec.kind in ("enum", "flag") else spec.kind
+    return kind, [_key_types(each) for each in spec.items]
 
 
-def successor(before: Shape, new: Shape) -> Shape | None:
+def successor(before: TypeSpec, new: TypeSpec) -> TypeSpec | None:
     """Return the member of `new` that reads what the member `before` has stored."""
     for each in new.alternatives:
         if each.kind != before.kind:
@@ -165,7 +165,7 @@ def successor(before: Shape, new: Shape) -> Shape | None:
     return None
 
 
-def is_absorbed(before: Shape, new: Shape) -> bool:
+def is_absorbed(before: TypeSpec, new: TypeSpec) -> bool:
     """Return whether a member of another kind reads the values of `before` as equal ones."""
     if before.tagged:
         return False
@@ -179,10 +179,10 @@ def is_absorbed(before: Shape, new: Shape) -> bool:
     return False
 
 
-def _is_plain(shape: Shape) -> bool:
-    is_literal = shape.kind == "enum" and not shape.members
-    is_plain = (shape.kind in _PLAIN_KINDS or is_literal) and not shape.tagged
-    return is_plain and all(map(_is_plain, shape.items))
+def _is_plain(spec: TypeSpec) -> bool:
+    is_literal = spec.kind == "enum" and not spec.members
+    is_plain = (spec.kind in _PLAIN_KINDS or is_literal) and not spec.tagged
+    return is_plain and all(map(_is_plain, spec.items))
 
 
 class Renaming(NamedTuple):
@@ -235,7 +235,7 @@ def renamed_fields(
         return not {name, *added[name].names}.isdisjoint((former, *missing[former].names))
 
     def is_alike(name: str, former: str) -> bool:
-        return not missing[former].gone and _are_alike(missing[former].shape, added[name].shape)
+        return not missing[former].gone and _are_alike(missing[former].spec, added[name].spec)
 
     def has_wrong_hint(name: str, former: str) -> bool:
         return not missing[former].gone and name not in added[name].names
@@ -253,13 +253,13 @@ def renamed_fields(
     return found
 
 
-def _are_alike(old: Shape, new: Shape) -> bool:
+def _are_alike(old: TypeSpec, new: TypeSpec) -> bool:
     """Return whether `new` may be `old` after a release's further edits."""
     pairs = ((one, other) for one in old.alternatives for other in new.alternatives)
     return old.kind == new.kind == "None" or any(_are_alike_members(*each) for each in pairs)
 
 
-def _are_alike_members(old: Shape, new: Shape) -> bool:
+def _are_alike_members(old: TypeSpec, new: TypeSpec) -> bool:
     if old.kind != new.kind or old.kind == "None":
         return old.kind != "None" and is_absorbed(old, new)
     if old.name and old.name == new.name:
@@ -272,31 +272,31 @@ def _are_alike_members(old: Shape, new: Shape) -> bool:
     return len(old.items) == len(new.items) and all(map(_are_alike, old.items, new.items))
 
 
-def merged(old: Shape, new: Shape, number: int) -> Shape:
-    """Return the shape that covers `old` and `new`, which can read it. `number` is its position."""
+def merged(old: TypeSpec, new: TypeSpec, number: int) -> TypeSpec:
+    """Return the spec that covers `old` and `new`, which can read it. `number` is its position."""
     successors = [(successor(each, new), each) for each in old.alternatives]
     members = []
     for each in new.alternatives:
         before = next((it for after, it in successors if after is each), None)
-        members.append(_merged_member(before or Shape(each.kind, each.items), each, number))
+        members.append(_merged_member(before or TypeSpec(each.kind, each.items), each, number))
         if before is not None and each.tagged and (before.bare or not before.tagged):
             members[-1] = replace(members[-1], bare=True)
     if "float" in new.plain_types:
         # Rows keep their ints, which no later member of the union may take for its own.
         members += [each for after, each in successors if after is None and each.kind == "int"]
-    # A deleted field stays in the shape, and may still refer to this union.
+    # A deleted field stays in the spec, and may still refer to this union.
     is_recursive = old.recursive or new.recursive
     is_union = is_recursive or len(members) > 1 or new.alternatives[0] is not new
-    return Shape("union", tuple(members), recursive=is_recursive) if is_union else members[0]
+    return TypeSpec("union", tuple(members), recursive=is_recursive) if is_union else members[0]
 
 
-def _merged_member(old: Shape, new: Shape, number: int) -> Shape:
+def _merged_member(old: TypeSpec, new: TypeSpec, number: int) -> TypeSpec:
     fields = dict(old.fields)
     for name, part in new.fields.items():
         first = fields.get(name) or replace(part, since=number)
         fields[name] = replace(
             first,
-            shape=merged(first.shape, part.shape, number),
+            spec=merged(first.spec, part.spec, number),
             optional=first.optional or part.optional,
             default=first.default or part.default,
         )
@@ -310,7 +310,7 @@ def _merged_member(old: Shape, new: Shape, number: int) -> Shape:
     )
 
 
-def as_led_by(recorded: Shape, own: Shape, release: Release) -> Shape:
+def as_led_by(recorded: TypeSpec, own: TypeSpec, release: Release) -> TypeSpec:
     """Return `recorded` with the names and deleted fields of an accepted release."""
     members = list(recorded.alternatives)
     for each in own.alternatives:
@@ -319,8 +319,8 @@ def as_led_by(recorded: Shape, own: Shape, release: Release) -> Shape:
         pairs = zip(found.items, each.items, strict=True)
         fields = parts_as_led_by(found.fields, each.fields, each.classes, release)
         for name in fields.keys() & each.fields.keys():
-            shape = as_led_by(fields[name].shape, each.fields[name].shape, release)
-            fields[name] = replace(fields[name], shape=shape)
+            spec = as_led_by(fields[name].spec, each.fields[name].spec, release)
+            fields[name] = replace(fields[name], spec=spec)
         members[recorded.alternatives.index(found)] = replace(
             found,
             items=tuple(as_led_by(*pair, release) for pair in pairs),

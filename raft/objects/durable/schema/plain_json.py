@@ -1,4 +1,4 @@
-"""Stored rows as the JSON that an import accepts, guided only by their recorded shape."""
+"""Stored rows as the JSON that an import accepts, guided only by their recorded spec."""
 
 from __future__ import annotations
 
@@ -12,34 +12,34 @@ from raft.objects.durable.values import unpack
 from raft.objects.durable.values.converters import TAG, VALUE, Anything, is_wrapper
 from raft.objects.durable.values.json_forms import spelled_out, to_json
 from raft.objects.durable.values.marks import extras_in
-from raft.objects.durable.values.shapes import Shape
+from raft.objects.durable.values.specs import TypeSpec
 
 
-def json_of(shape: Shape, content: bytes, is_exact: bool) -> Any:
+def json_of(spec: TypeSpec, content: bytes, is_exact: bool) -> Any:
     """Return the JSON form of a row; see `to_json`, which needs the row's class."""
-    return spelled_out(_Conversion(is_exact).of(shape, unpack(content), ()))
+    return spelled_out(_Conversion(is_exact).of(spec, unpack(content), ()))
 
 
 @frozen
 class _Conversion:
     is_exact: bool
 
-    def of(self, shape: Shape, plain: Any, around: Around) -> Any:
-        if shape.back:
-            if (definition := definition_of(shape, around)) is None:
+    def of(self, spec: TypeSpec, plain: Any, around: Around) -> Any:
+        if spec.back:
+            if (definition := definition_of(spec, around)) is None:
                 return to_json(Anything(), plain, self.is_exact)
-            shape, around = definition, around[: around.index(definition)]
-        if shape.kind == "union":
-            return self._of_union(shape, plain, (*around, shape) if shape.recursive else around)
-        if shape.kind == "any":
+            spec, around = definition, around[: around.index(definition)]
+        if spec.kind == "union":
+            return self._of_union(spec, plain, (*around, spec) if spec.recursive else around)
+        if spec.kind == "any":
             return to_json(Anything(), plain, self.is_exact)
-        if shape.kind == "record":
-            return self._of_record(shape, plain, (*around, shape))
-        return self._of_container(shape, plain, around) if shape.items else plain
+        if spec.kind == "record":
+            return self._of_record(spec, plain, (*around, spec))
+        return self._of_container(spec, plain, around) if spec.items else plain
 
-    def _of_container(self, shape: Shape, plain: Any, around: Around) -> Any:
+    def _of_container(self, spec: TypeSpec, plain: Any, around: Around) -> Any:
         inner = partial(self.of, around=around)
-        match shape.kind, shape.items:
+        match spec.kind, spec.items:
             case "dict", (key, item):
                 return {inner(key, at): inner(item, each) for at, each in plain.items()}
             case "pairs", (key, item):
@@ -48,19 +48,19 @@ class _Conversion:
                 return tuple(map(inner, items, plain))
             case "deque", (item,):
                 return [plain[0], [inner(item, each) for each in plain[1]]]
-        return tuple(inner(shape.items[0], each) for each in plain)
+        return tuple(inner(spec.items[0], each) for each in plain)
 
-    def _of_record(self, shape: Shape, plain: dict[str, Any], around: Around) -> dict[str, Any]:
+    def _of_record(self, spec: TypeSpec, plain: dict[str, Any], around: Around) -> dict[str, Any]:
         found = {}
-        for name, part in shape.fields.items():
+        for name, part in spec.fields.items():
             if not (part.gone or part.absent) and (name in plain or part.default):
                 value = plain[name] if name in plain else unpack(part.default)
-                found[(name, *part.names)[-1]] = self.of(part.shape, value, around)
+                found[(name, *part.names)[-1]] = self.of(part.spec, value, around)
         if extras := extras_in(plain):
             found |= to_json(Anything(), extras, self.is_exact)
         return found
 
-    def _of_union(self, union: Shape, plain: Any, around: Around) -> Any:
+    def _of_union(self, union: TypeSpec, plain: Any, around: Around) -> Any:
         if is_wrapper(plain):
             member, plain = next(it for it in union.items if it.tag == plain[TAG]), plain[VALUE]
         elif type(plain) is int and "int" not in union.plain_types:

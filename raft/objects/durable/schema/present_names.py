@@ -1,4 +1,4 @@
-"""Gives a recorded shape this code's names, so that former rows do not depend on earlier deploys.
+"""Gives a recorded spec this code's names, so that former rows do not depend on earlier deploys.
 
 The recorded names are those of the release that has led last and could read the rows. So they lack
 a rename that comes in the same deploy as a change of type. A migration that may read the recorded
@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from raft.objects.durable.schema.compatibility import Comparison, successor
 from raft.objects.durable.schema.styles import assumed_style
-from raft.objects.durable.values.shapes import Part, Shape
+from raft.objects.durable.values.specs import Part, TypeSpec
 
 
 class PresentNames:
-    """The names in the `own` shapes of this code, and in its `renamed`.
+    """The names in the `own` specs of this code, and in its `renamed`.
 
     `is_wanted` returns whether the running migration may read a key.
 
@@ -27,14 +27,14 @@ class PresentNames:
     """
 
     def __init__(
-        self, own: Iterable[Shape], renamed: Mapping[str, str], is_wanted: Callable[[str], bool]
+        self, own: Iterable[TypeSpec], renamed: Mapping[str, str], is_wanted: Callable[[str], bool]
     ) -> None:
         self._records = {it.name: it for each in own for it in _records_in(each)}
         self._renamed = renamed
         self._is_wanted = is_wanted
         self.withheld: dict[str, bool] = {}
 
-    def put_into(self, recorded: Shape, own: Shape | None) -> Shape:
+    def put_into(self, recorded: TypeSpec, own: TypeSpec | None) -> TypeSpec:
         """Return `recorded` with all names of each field, and its key in a row last."""
         if recorded.kind == "union":
             return replace(recorded, items=tuple(self.put_into(it, own) for it in recorded.items))
@@ -48,9 +48,9 @@ class PresentNames:
         style = assumed_style(recorded, own)
         return replace(recorded, items=tuple(items), fields=fields, style=style)
 
-    def _part(self, name: str, part: Part, record: Shape, own: Shape | None) -> Part:
+    def _part(self, name: str, part: Part, record: TypeSpec, own: TypeSpec | None) -> Part:
         if own is None or (found := own.fields.get(name)) is None:
-            return replace(part, shape=self.put_into(part.shape, None))
+            return replace(part, spec=self.put_into(part.spec, None))
         last, present = (name, *part.names)[-1], found.names[-1]
         others = (it for at, it in record.fields.items() if at != name and not it.gone)
         names = (*self._earlier_names(present, own.classes), *part.names, *found.names)
@@ -58,9 +58,9 @@ class PresentNames:
             # A field that this release deletes has that name, and the migration may need both.
             names = part.names
         elif last != present and self._is_wanted(last):
-            self.withheld[present] = any(Comparison("", ()).problems(part.shape, found.shape, ""))
+            self.withheld[present] = any(Comparison("", ()).problems(part.spec, found.spec, ""))
             names = (*names, last)
-        return replace(part, shape=self.put_into(part.shape, found.shape), names=names)
+        return replace(part, spec=self.put_into(part.spec, found.spec), names=names)
 
     def _earlier_names(self, name: str, classes: tuple[str, ...]) -> list[str]:
         """Return the names in `renamed`, some of which this cluster may never have run."""
@@ -71,8 +71,8 @@ class PresentNames:
         return found
 
 
-def _records_in(shape: Shape) -> Iterator[Shape]:
-    if shape.kind == "record" and not shape.back:
-        yield shape
-    for each in (*shape.items, *(it.shape for it in shape.fields.values())):
+def _records_in(spec: TypeSpec) -> Iterator[TypeSpec]:
+    if spec.kind == "record" and not spec.back:
+        yield spec
+    for each in (*spec.items, *(it.spec for it in spec.fields.values())):
         yield from _records_in(each)

@@ -19,7 +19,7 @@ from raft.objects.durable.values.containers import Dict, Items
 from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.durable.values.scalars import Adapted, Choice, Spelled, Zone
-from raft.objects.durable.values.shapes import Shape, Style
+from raft.objects.durable.values.specs import Style, TypeSpec
 
 ENUM_BASES: Final[dict[str, Any]] = {
     each.__name__: each
@@ -30,27 +30,27 @@ _OPERATORS: Final = "eq lt le gt ge hash bool len iter getitem contains".split()
 _LIBRARIES: Final = ("attr", "builtins", "collections", "enum", "pydantic", "sqlmodel")
 
 
-def styled_field(field: Field) -> Shape:
-    """Return the shape of a field with its styles."""
+def styled_field(field: Field) -> TypeSpec:
+    """Return the spec of a field with its styles."""
     if not field.is_table:
-        return styled(field.shape, field.converter)
-    return Shape(
-        "table", tuple(map(styled, field.shape.items, (field.key_converter, field.converter)))
+        return styled(field.spec, field.converter)
+    return TypeSpec(
+        "table", tuple(map(styled, field.spec.items, (field.key_converter, field.converter)))
     )
 
 
-def styled(shape: Shape, converter: Converter) -> Shape:
-    """Add the styles to the shape of `converter`, or to its shape as a key."""
-    if shape.back:
-        return shape
+def styled(spec: TypeSpec, converter: Converter) -> TypeSpec:
+    """Add the styles to the spec of `converter`, or to its spec as a key."""
+    if spec.back:
+        return spec
     if isinstance(converter, Choice) and (cls := converter.enum_class) is not None:
-        # A Literal of members has no members in its own shape.
-        shape = replace(shape, members=choice_of(cls).head().members)
-    slots = converter.slots if isinstance(converter, Record) and shape.fields else ()
-    parts = ((it.stored_name, shape.fields[it.stored_name], it.converter) for it in slots)
-    fields = {at: replace(part, shape=styled(part.shape, inner)) for at, part, inner in parts}
-    items = tuple(map(styled, shape.items, key_parts(converter) or converter.items))
-    return replace(shape, items=items, fields=fields, style=style_of(converter))
+        # A Literal of members has no members in its own spec.
+        spec = replace(spec, members=choice_of(cls).head().members)
+    slots = converter.slots if isinstance(converter, Record) and spec.fields else ()
+    parts = ((it.stored_name, spec.fields[it.stored_name], it.converter) for it in slots)
+    fields = {at: replace(part, spec=styled(part.spec, inner)) for at, part, inner in parts}
+    items = tuple(map(styled, spec.items, key_parts(converter) or converter.items))
+    return replace(spec, items=items, fields=fields, style=style_of(converter))
 
 
 def choice_of(cls: Any) -> Choice:
@@ -104,8 +104,8 @@ def _compares_fields(cls: Any) -> bool:
     return is_whole and (cls.__eq__ is not object.__eq__ if config is None else config.eq)
 
 
-def as_seen_by(recorded: Shape, exact: Shape) -> Shape:
-    """Return a recorded shape with the types that the release with the `exact` shape has read.
+def as_seen_by(recorded: TypeSpec, exact: TypeSpec) -> TypeSpec:
+    """Return a recorded spec with the types that the release with the `exact` spec has read.
 
     The result still covers all rows, including the fields that only other releases have.
     """
@@ -126,15 +126,17 @@ def as_seen_by(recorded: Shape, exact: Shape) -> Shape:
         elif each.kind != "any":
             members.append(each)
     is_union = len(members) > 1 or recorded.recursive
-    return Shape("union", tuple(members), recursive=recorded.recursive) if is_union else members[0]
+    return (
+        TypeSpec("union", tuple(members), recursive=recorded.recursive) if is_union else members[0]
+    )
 
 
-def _member_as_seen(recorded: Shape, exact: Shape) -> Shape:
+def _member_as_seen(recorded: TypeSpec, exact: TypeSpec) -> TypeSpec:
     if exact.kind in ("enum", "flag"):
         name = recorded.name if recorded.tagged else exact.name
         return replace(exact, name=name, tagged=recorded.tagged, bare=recorded.bare)
     fields = {
-        at: replace(part, shape=as_seen_by(part.shape, own.shape))
+        at: replace(part, spec=as_seen_by(part.spec, own.spec))
         for at, own in exact.fields.items()
         if (part := recorded.fields.get(at)) is not None
     }
@@ -143,8 +145,8 @@ def _member_as_seen(recorded: Shape, exact: Shape) -> Shape:
     return replace(recorded, items=items, fields=fields, style=exact.style)
 
 
-def assumed_style(recorded: Shape, own: Shape | None) -> Style | None:
-    """Return the style of a shape. If none was recorded, take its class for unchanged."""
+def assumed_style(recorded: TypeSpec, own: TypeSpec | None) -> Style | None:
+    """Return the style of a spec. If none was recorded, take its class for unchanged."""
     if recorded.style is not None or own is None or own.style is None:
         return recorded.style
     if recorded.kind in ("enum", "flag"):
@@ -160,13 +162,13 @@ def assumed_style(recorded: Shape, own: Shape | None) -> Style | None:
     return None if own.style.base == "tuple" else replace(own.style, fields=())
 
 
-def reads_otherwise(one: Shape, other: Shape) -> bool:
+def reads_otherwise(one: TypeSpec, other: TypeSpec) -> bool:
     """Return whether two results of `as_seen_by` give some value as different classes."""
     bases = [(it.kind, len(it.items), it.style and it.style.base) for it in (one, other)]
     if bases[0] != bases[1]:
         return True
     fields = (
-        (it.shape, other.fields[at].shape) for at, it in one.fields.items() if at in other.fields
+        (it.spec, other.fields[at].spec) for at, it in one.fields.items() if at in other.fields
     )
     return any(
         reads_otherwise(*pair) for pair in (*zip(one.items, other.items, strict=True), *fields)

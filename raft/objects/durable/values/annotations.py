@@ -40,7 +40,7 @@ from raft.objects.durable.values.scalars import (
     constrain,
     restrict,
 )
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 from raft.objects.durable.values.unions import Union
 from raft.objects.table import Table
 

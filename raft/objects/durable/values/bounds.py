@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from raft.objects.durable.values import keys
-from raft.objects.durable.values.shapes import Shape, ValueTypeError
+from raft.objects.durable.values.specs import TypeSpec, ValueTypeError
 
-_encode: Final = keys.encoder(Shape("datetime"))
+_encode: Final = keys.encoder(TypeSpec("datetime"))
 _UTC_MIN: Final = datetime.min.replace(tzinfo=UTC)
 _UTC_MAX: Final = datetime.max.replace(tzinfo=UTC)
 _NAIVE_MIN: Final = _encode(_UTC_MIN.replace(tzinfo=None))
@@ -24,9 +24,9 @@ _BELOW_AWARE_MAXES: Final = _encode(_UTC_MAX - timedelta(days=1))
 """The offset of a zone is less than a day."""
 
 
-def has_times(shape: Shape) -> bool:
-    """Return whether bounds among keys of this shape need `comparable`."""
-    return shape.kind in ("datetime", "time") or any(map(has_times, shape.items))
+def has_times(spec: TypeSpec) -> bool:
+    """Return whether bounds among keys of this spec need `comparable`."""
+    return spec.kind in ("datetime", "time") or any(map(has_times, spec.items))
 
 
 def comparable(bound: bytes, has_prefix: Callable[[bytes], bool]) -> bytes:

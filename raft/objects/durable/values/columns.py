@@ -19,7 +19,7 @@ from raft.objects.durable.values.generated_reader import fields_reader_for
 from raft.objects.durable.values.marks import ENUM_VALUES, EXTRAS
 from raft.objects.durable.values.record_classes import record_class
 from raft.objects.durable.values.records import Record, Slot
-from raft.objects.durable.values.shapes import Part, Shape
+from raft.objects.durable.values.specs import Part, TypeSpec
 
 Names = tuple[str, ...]
 Columns = tuple[Any, ...]
@@ -76,12 +76,14 @@ def copied_columns_of(row: object, names: Names) -> Columns:
     return tuple([it if type(it) in _SCALARS else deepcopy(it) for it in columns_of(row, names)])
 
 
-def column_reader_for(converter: Converter, recorded: Shape, names: Names) -> ColumnReader | None:
+def column_reader_for(
+    converter: Converter, recorded: TypeSpec, names: Names
+) -> ColumnReader | None:
     """Return the fast path for rows that `recorded` covers, if there is one."""
     # A newer release may have put the record into a union, whose rows need their tags read.
     if not isinstance(converter, Record) or recorded.kind != "record" or not _is_plain(converter):
         return None
-    slots, own = {each.name: each for each in converter.slots}, converter.shape().fields
+    slots, own = {each.name: each for each in converter.slots}, converter.spec().fields
     # `values()` fails for a row with a value that only a newer release knows, in whichever field.
     doubtful = [it for it in converter.slots if _differs(own[it.stored_name], recorded, it)]
     # With these marks, a field has another value than the one under its name.
@@ -108,9 +110,7 @@ def _is_plain(converter: Record) -> bool:
     )
 
 
-def _differs(own: Part, recorded: Shape, slot: Slot) -> bool:
+def _differs(own: Part, recorded: TypeSpec, slot: Slot) -> bool:
     """Return whether a release may have stored in a field what this code cannot read."""
     part = recorded.fields.get(slot.stored_name)
-    return (
-        part is None or part.optional > own.optional or part.shape.outline() != own.shape.outline()
-    )
+    return part is None or part.optional > own.optional or part.spec.outline() != own.spec.outline()

@@ -19,7 +19,7 @@ from raft.objects.durable.values.converters import (
     pack,
     plain_of_former,
 )
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 
 ARRAYS: Final = (list, tuple)
 """The classes of a plain array. It is a tuple within the key of a map."""

@@ -12,7 +12,7 @@ import msgspec
 from raft.codec.encoding import encode_msgpack
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.placeholders import placeholder
-from raft.objects.durable.values.shapes import Release, Shape, ValueTypeError
+from raft.objects.durable.values.specs import Release, TypeSpec, ValueTypeError
 
 TAG: Final = "$type"
 VALUE: Final = "$value"
@@ -48,9 +48,9 @@ class FormerValue:
         """Return its plain form for `converter`, or raise `ValueTypeError`."""
         raise NotImplementedError
 
-    def _raft_key(self, shape: Shape) -> Any:
-        """Return its value as a part of a key that has this shape, or raise `ValueTypeError`."""
-        raise ValueTypeError(f"expected a key like {shape}, got a former value", "use its fields")
+    def _raft_key(self, spec: TypeSpec) -> Any:
+        """Return its value as a part of a key that has this spec, or raise `ValueTypeError`."""
+        raise ValueTypeError(f"expected a key like {spec}, got a former value", "use its fields")
 
 
 def plain_of_former(converter: Converter, value: Any, how: Dumping) -> Any:
@@ -180,7 +180,7 @@ class Converter:
     """The converter for one place in an annotation.
 
     Attributes:
-        kind: see `Shape`.
+        kind: see `TypeSpec`.
         exact: a class whose instances are their own plain form. Callers test it to save a call.
         classes: the classes of its values, by which a union chooses the member.
         items: the converters inside it.
@@ -208,27 +208,27 @@ class Converter:
         """Return the value of a plain form, or raise `ValueTypeError`."""
         raise NotImplementedError
 
-    def head(self) -> Shape:
+    def head(self) -> TypeSpec:
         """Describe the annotation without the fields of records, which may contain it again."""
-        return Shape(self.kind, tuple(each.head() for each in self.items))
+        return TypeSpec(self.kind, tuple(each.head() for each in self.items))
 
-    def shape(self, within: tuple[Converter, ...] = ()) -> Shape:
+    def spec(self, within: tuple[Converter, ...] = ()) -> TypeSpec:
         """Describe the annotation as data. `within` has the records and unions around it."""
         if not self.items:
             return self.head()
-        return Shape(self.kind, tuple(each.shape(within) for each in self.items))
+        return TypeSpec(self.kind, tuple(each.spec(within) for each in self.items))
 
-    def learn(self, recorded: Shape, release: Release) -> None:
-        """Take from the recorded shape what other releases may have stored in this place."""
+    def learn(self, recorded: TypeSpec, release: Release) -> None:
+        """Take from the recorded spec what other releases may have stored in this place."""
         if (found := recorded.counterpart(self.head())) is not None:
             self.reserved = recorded.reserved_beside(found)
             self.adopt(found, release)
 
-    def adopt(self, recorded: Shape, release: Release) -> None:
-        """Learn from that member of the recorded shape which corresponds to this one."""
+    def adopt(self, recorded: TypeSpec, release: Release) -> None:
+        """Learn from that member of the recorded spec which corresponds to this one."""
         self.recorded_tag = recorded.tag
-        for item, shape in zip(self.items, recorded.items, strict=False):
-            item.learn(shape, release)
+        for item, spec in zip(self.items, recorded.items, strict=False):
+            item.learn(spec, release)
 
     def load_other(self, plain: Any, how: Loading) -> Any:
         """Load a value that a release with a wider union has tagged, or raise `ValueTypeError`."""

@@ -29,7 +29,7 @@ from raft.objects.durable.values.marks import RESERVED_KEYS, UNSET_FIELDS
 from raft.objects.durable.values.models import ModelRecord
 from raft.objects.durable.values.records import Record, Slot
 from raft.objects.durable.values.scalars import Native, Text
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 
 UNFIT: Final = (msgspec.ValidationError, ValueTypeError)
 

@@ -100,9 +100,9 @@ class Schemas:
 
     def _union(self, converter: Union) -> Schema:
         has_dict, found = any(each.kind == "dict" for each in converter.items), []
-        for member, shape in zip(converter.items, converter.head().items, strict=True):
-            schema, tag = self.of(member), {TAG: {"const": shape.tag}}
-            if (not shape.tagged and member is not converter.like_text) or member.exact is str:
+        for member, spec in zip(converter.items, converter.head().items, strict=True):
+            schema, tag = self.of(member), {TAG: {"const": spec.tag}}
+            if (not spec.tagged and member is not converter.like_text) or member.exact is str:
                 found.append(schema)
             elif member.kind == "record" and not has_dict:
                 found.append({"allOf": [schema, object_of(tag, [TAG])]})

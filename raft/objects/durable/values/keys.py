@@ -39,7 +39,7 @@ from uuid import UUID
 import msgspec
 
 from raft.objects.durable.values.converters import FormerValue
-from raft.objects.durable.values.shapes import Shape, ValueTypeError
+from raft.objects.durable.values.specs import TypeSpec, ValueTypeError
 
 INTS: Final = range(-(1 << 63), 1 << 64)
 """The ints that MessagePack has, and so a change can report."""
@@ -150,36 +150,34 @@ _OF_NUMBER: Final[dict[bytes, Callable[[int], Any]]] = {
 _AS_STRINGS: Final = {it.__name__: it for it in (Decimal, UUID, date, datetime, time, timedelta)}
 
 
-def encoder(shape: Shape) -> Callable[[Any], bytes]:
-    """Return the encoder for keys of `shape`; raise `ValueTypeError` if they have no order.
+def encoder(spec: TypeSpec) -> Callable[[Any], bytes]:
+    """Return the encoder for keys of `spec`; raise `ValueTypeError` if they have no order.
 
     The encoder raises `ValueTypeError` for a value that has no place among the keys. It also
     accepts bounds that are no keys, such as a shorter tuple.
     """
-    if shape.kind in ("tuple", "list"):
-        return _tuple_encoder(shape)
-    kinds = shape.plain_types if shape.kind in ("enum", "flag") else {shape.kind}
+    if spec.kind in ("tuple", "list"):
+        return _tuple_encoder(spec)
+    kinds = spec.plain_types if spec.kind in ("enum", "flag") else {spec.kind}
     if len(kinds) != 1 or not kinds <= _KINDS.keys():
         raise ValueTypeError(
-            f"keys must have an order, which {shape} lacks",
+            f"keys must have an order, which {spec} lacks",
             "use a string, a number, a UUID, a date or time, an enum, or a tuple or NamedTuple",
         )
     accepted, encode = _KINDS[kinds.pop()]
 
     def of_scalar(key: Any) -> bytes:
         if issubclass(type(key), FormerValue):
-            key = key._raft_key(shape)
+            key = key._raft_key(spec)
         if not isinstance(key, accepted):
             if isinstance(key, Enum):
-                key = shape.members.get(key.name, key.value) if shape.kind == "enum" else key.value
+                key = spec.members.get(key.name, key.value) if spec.kind == "enum" else key.value
             if not isinstance(key, accepted):
-                raise ValueTypeError(f"expected a key like {shape}, got {type(key).__name__}")
+                raise ValueTypeError(f"expected a key like {spec}, got {type(key).__name__}")
         try:
             return encode(key)
         except (ArithmeticError, TypeError, ValueError):
-            raise ValueTypeError(
-                f"this {type(key).__name__} is no valid key like {shape}"
-            ) from None
+            raise ValueTypeError(f"this {type(key).__name__} is no valid key like {spec}") from None
 
     def of_int(key: Any) -> bytes:
         if type(key) is int and key.bit_length() < 64:
@@ -195,16 +193,16 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
     return of_int if encode is _int else of_str if accepted is str else of_scalar
 
 
-def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
-    items = [encoder(each) for each in shape.items]
+def _tuple_encoder(spec: TypeSpec) -> Callable[[Any], bytes]:
+    items = [encoder(each) for each in spec.items]
 
-    further = items[0] if shape.kind == "list" else lambda _: _AFTER
+    further = items[0] if spec.kind == "list" else lambda _: _AFTER
 
     def of_tuple(key: Any) -> bytes:
         if type(key) is not tuple and issubclass(type(key), FormerValue):
-            key = key._raft_key(shape)
+            key = key._raft_key(spec)
         if not isinstance(key, tuple):
-            raise ValueTypeError(f"expected a key like {shape}, got {type(key).__name__}")
+            raise ValueTypeError(f"expected a key like {spec}, got {type(key).__name__}")
         each = items if len(key) <= len(items) else chain(items, repeat(further))
         return b"(%b\1" % b"".join(map(call, each, key))
 
@@ -293,9 +291,9 @@ def _decimal_at(content: bytes, at: int) -> tuple[Decimal, int]:
     return Decimal(sign + ("Infinity" if exponent == _MIDDLE - 1 else text)), at + 11 + len(digits)
 
 
-def from_plain(shape: Shape, plain: Any) -> Any:
+def from_plain(spec: TypeSpec, plain: Any) -> Any:
     """Return the key, as `decode` would, that a change or an old snapshot gives as `plain`."""
-    if shape.kind in ("tuple", "list"):
-        items = repeat(shape.items[0]) if shape.kind == "list" else shape.items
+    if spec.kind in ("tuple", "list"):
+        items = repeat(spec.items[0]) if spec.kind == "list" else spec.items
         return tuple(map(from_plain, items, plain))
-    return msgspec.convert(plain, _AS_STRINGS[shape.kind]) if shape.kind in _AS_STRINGS else plain
+    return msgspec.convert(plain, _AS_STRINGS[spec.kind]) if spec.kind in _AS_STRINGS else plain

@@ -17,7 +17,7 @@ from attrs import Factory, define
 
 from raft.objects.durable.reader.names import outer_names
 from raft.objects.durable.values.pydantic_support import Model, facts_of, is_model
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 
 Make = Callable[[dict[str, Any]], Any]
 """Returns a record with the given fields."""

@@ -37,7 +37,7 @@ from raft.objects.durable.values.marks import (
 from raft.objects.durable.values.pydantic_support import BOOKKEEPING, loaded_fields
 from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
 from raft.objects.durable.values.scalars import NATIVE, TEXTS
-from raft.objects.durable.values.shapes import Part, Release, Shape, ValueTypeError
+from raft.objects.durable.values.specs import Part, Release, TypeSpec, ValueTypeError
 
 _BOOKKEEPING: Final = ("__orig_class__", "_attrs_cached_hash", *BOOKKEEPING)
 """Attributes that libraries put into a record."""
@@ -484,12 +484,12 @@ class Record(Converter):
 
     # Recorded types.
 
-    def head(self) -> Shape:
+    def head(self) -> TypeSpec:
         """See `Converter`."""
         bases = (each for each in self.cls.__mro__ if each.__module__ != "builtins")
-        return Shape("record", name=self.tag, classes=tuple(dict.fromkeys(map(name_of, bases))))
+        return TypeSpec("record", name=self.tag, classes=tuple(dict.fromkeys(map(name_of, bases))))
 
-    def shape(self, within: tuple[Converter, ...] = ()) -> Shape:
+    def spec(self, within: tuple[Converter, ...] = ()) -> TypeSpec:
         """See `Converter`."""
         if self in within:
             return msgspec.structs.replace(self.head(), back=self._level + 1)
@@ -497,12 +497,12 @@ class Record(Converter):
         for name, stored_name, converter, may_be_absent in self.slots:
             attribute = self.described.attributes[name]
             default = b"" if may_be_absent else _constant_default(attribute, converter)
-            shape = converter.shape((*within, self))
+            spec = converter.spec((*within, self))
             names = tuple(dict.fromkeys((attribute.encoded_name or name, name)))
-            fields[stored_name] = Part(shape, may_be_absent or bool(default), default, names)
+            fields[stored_name] = Part(spec, may_be_absent or bool(default), default, names)
         return msgspec.structs.replace(self.head(), fields=fields)
 
-    def adopt(self, recorded: Shape, release: Release) -> None:
+    def adopt(self, recorded: TypeSpec, release: Release) -> None:
         """See `Converter`."""
         if recorded.back:
             return
@@ -521,11 +521,11 @@ class Record(Converter):
         deleted = (it for at in self.foreign.keys() - self.newer for it in (at, *fields[at].names))
         release.deleted |= {f"{classes[0]}.{each}" for each in deleted}
         if recorded.extras and not self.allows_extras:
-            self.foreign[EXTRAS] = Part(Shape("bytes"), optional=True)
+            self.foreign[EXTRAS] = Part(TypeSpec("bytes"), optional=True)
         release.lacks_fields |= bool(self.foreign)
         for each in self.slots:
             if each.stored_name in fields:
-                each.converter.learn(fields[each.stored_name].shape, release)
+                each.converter.learn(fields[each.stored_name].spec, release)
 
 
 def name_of(cls: type) -> str:

@@ -37,7 +37,7 @@ from raft.objects.durable.values.converters import (
 from raft.objects.durable.values.marks import EXTRAS, without_marks
 from raft.objects.durable.values.models import converters_in
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.shapes import ValueTypeError
+from raft.objects.durable.values.specs import ValueTypeError
 from raft.objects.durable.values.unions import Union
 
 
@@ -378,7 +378,7 @@ def _has_field(converter: Record, source: Record, name: str) -> bool:
     if converter is source:
         return True
     found = converter.foreign.get(name)
-    return found is not None and found.shape.outline() == source.foreign[name].shape.outline()
+    return found is not None and found.spec.outline() == source.foreign[name].spec.outline()
 
 
 def _values(of: Origin | New) -> list[Any]:

@@ -1,6 +1,6 @@
-"""Shapes: annotations as data, so that they can be stored, compared and enforced by other code.
+"""Type specs: annotations as data, so that they can be stored, compared and enforced by other code.
 
-A shape has no class names, so classes can be renamed and moved. Values are handled in their *plain*
+A spec has no class names, so classes can be renamed and moved. Values are handled in their *plain*
 form, which `msgspec.to_builtins` gives: a record is a dict, and a date or a Decimal is a string.
 """
 
@@ -55,7 +55,7 @@ NOT_FINITE: Final = ("$inf", "$-inf", "$nan")
 """The strings that represent, in a stored default, the floats that JSON lacks."""
 
 
-class Shape(Struct, frozen=True, omit_defaults=True):
+class TypeSpec(Struct, frozen=True, omit_defaults=True):
     """The description of one type annotation, as data that a schema can store and compare.
 
     Attributes:
@@ -69,7 +69,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     """
 
     kind: str
-    items: tuple[Shape, ...] = ()
+    items: tuple[TypeSpec, ...] = ()
     fields: dict[str, Field] = {}
     values: tuple[bool | int | str | None, ...] = ()
     limits: dict[str, Any] = {}
@@ -81,21 +81,21 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         inside += [f"{name}={limit!r}" for name, limit in self.limits.items()]
         return f"{self.kind}[{', '.join(inside)}]" if inside else self.kind
 
-    def walk(self) -> Iterator[Shape]:
-        """Yield this shape and all inside it."""
+    def walk(self) -> Iterator[TypeSpec]:
+        """Yield this spec and all inside it."""
         yield self
-        for each in (*self.items, *(field.shape for field in self.fields.values())):
+        for each in (*self.items, *(field.spec for field in self.fields.values())):
             yield from each.walk()
 
     def builtin_types(self) -> tuple[type, ...] | None:
-        """Return that option of msgspec for values of this shape. It is faster without one."""
+        """Return that option of msgspec for values of this spec. It is faster without one."""
         return BYTES if any(each.kind == "bytes" for each in self.walk()) else None
 
 
 class Field(Struct, frozen=True):
     """A field of a record or an argument; `default` is its JSON value, or unset."""
 
-    shape: Shape
+    spec: TypeSpec = msgspec.field(name="shape")
     default: Any = UNSET
 
 
@@ -103,7 +103,7 @@ class Record(NamedTuple):
     """Named values, such as the arguments of a method; `struct` is a msgspec class of them."""
 
     struct: Any
-    shape: Shape
+    spec: TypeSpec
 
 
 def hints_of(of: Any, path: str) -> dict[str, Any]:
@@ -123,19 +123,19 @@ def record_of(
     unsupported type or default.
     """
     fields = {
-        each: field_of(shape_of(hint, f"{path}.{each}"), default, f"{path}.{each}")
+        each: field_of(spec_of(hint, f"{path}.{each}"), default, f"{path}.{each}")
         for each, (hint, default) in named.items()
     }
     try:
-        specs: list[Any] = [(each, *rest) for each, rest in named.items()]
-        struct = msgspec.defstruct(name, specs, kw_only=True, forbid_unknown_fields=is_strict)
+        triples: list[Any] = [(each, *rest) for each, rest in named.items()]
+        struct = msgspec.defstruct(name, triples, kw_only=True, forbid_unknown_fields=is_strict)
     except TypeError as error:
         raise BadConfiguration(f"{path}: a default must be immutable, such as a tuple") from error
-    return Record(struct, Shape("record", fields=fields))
+    return Record(struct, TypeSpec("record", fields=fields))
 
 
-def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
-    """Return the shape of an annotation. If `is_stored` is true, the type must be immutable.
+def spec_of(annotation: object, path: str, is_stored: bool = False) -> TypeSpec:
+    """Return the spec of an annotation. If `is_stored` is true, the type must be immutable.
 
     Raises `BadConfiguration` if it is not supported. For the fields of a refusal, that is a part
     of a command's result.
@@ -146,7 +146,7 @@ def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError, RecursionError, NotImplementedError) as error:
         raise _unsupported(path) from error
-    return _shape(info, path, is_stored, ())
+    return _spec(info, path, is_stored, ())
 
 
 def _unsupported(path: str) -> BadConfiguration:
@@ -158,23 +158,23 @@ def scalar_type(info: Any) -> type:
     return _SCALARS[_KIND_OF[type(info)]][1] or type(None)
 
 
-def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Shape:
+def _spec(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> TypeSpec:
     while isinstance(info, types.Metadata):
         info = info.type
     limits = {name: limit for name in _LIMITS if (limit := getattr(info, name, None)) is not None}
 
-    def holding(kind: str, *items: Any) -> Shape:
-        return Shape(
-            kind, tuple(_shape(one, path, is_stored, outer) for one in items), limits=limits
+    def holding(kind: str, *items: Any) -> TypeSpec:
+        return TypeSpec(
+            kind, tuple(_spec(one, path, is_stored, outer) for one in items), limits=limits
         )
 
     if is_stored and isinstance(info, types.ListType | types.DictType):
         raise _unsupported(path)
     match info:
         case _ if type(info) in _KIND_OF:
-            return Shape(_KIND_OF[type(info)], limits=limits)
+            return TypeSpec(_KIND_OF[type(info)], limits=limits)
         case types.LiteralType():
-            return Shape("enum", values=tuple(sorted(info.values, key=repr)))
+            return TypeSpec("enum", values=tuple(sorted(info.values, key=repr)))
         case types.EnumType() if not issubclass(info.cls, enum.Flag):
             return _enum(info.cls)
         case types.ListType() | types.VarTupleType():
@@ -185,20 +185,20 @@ def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Sh
             return holding("dict", info.key_type, info.value_type)
         case types.UnionType():
             members = holding("union", *info.types).items
-            return Shape("union", tuple(sorted(members, key=lambda each: each.kind)))
+            return TypeSpec("union", tuple(sorted(members, key=lambda each: each.kind)))
         case types.DataclassType() | types.StructType():
             return _record(info, path, is_stored, outer)
     raise _unsupported(path)
 
 
-def _enum(kind: type[enum.Enum]) -> Shape:
+def _enum(kind: type[enum.Enum]) -> TypeSpec:
     names = {each.name: each.value for each in kind}
     aliases = {name: each.value for name, each in kind.__members__.items() if name not in names}
     values = tuple(sorted(names.values(), key=repr))
-    return Shape("enum", values=values, names=names, aliases=aliases)
+    return TypeSpec("enum", values=values, names=names, aliases=aliases)
 
 
-def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Shape:
+def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> TypeSpec:
     kind = getattr(info.cls, "__origin__", info.cls)
     is_tagged = getattr(info, "array_like", False) or getattr(info, "tag", None) is not None
     if info.cls in outer or is_tagged or (is_stored and not _is_frozen(kind)):
@@ -221,12 +221,12 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
             raise _unsupported(at)
         # msgspec does not find a field with a non-ASCII name until that string has been encoded.
         msgspec.json.encode(each.name)
-        shape = _shape(each.type, at, is_stored, (*outer, info.cls))
+        spec = _spec(each.type, at, is_stored, (*outer, info.cls))
         default = each.default
         if each.default_factory is not msgspec.NODEFAULT:
             default = constant(each.default_factory, at, is_stored)
-        fields[each.encode_name] = field_of(shape, default, at)
-    return Shape("record", fields=fields)
+        fields[each.encode_name] = field_of(spec, default, at)
+    return TypeSpec("record", fields=fields)
 
 
 def _holds_data(base: type) -> bool:
@@ -260,20 +260,20 @@ def constant(factory: Any, path: str, is_in_schema: bool = True) -> Any:
     return first
 
 
-def field_of(shape: Shape, default: object, path: str) -> Field:
-    """Return the `Field` with this shape and default; `msgspec.NODEFAULT` means no default.
+def field_of(spec: TypeSpec, default: object, path: str) -> Field:
+    """Return the `Field` with this spec and default; `msgspec.NODEFAULT` means no default.
 
-    Raises `BadConfiguration` if the default does not fit the shape.
+    Raises `BadConfiguration` if the default does not fit the spec.
     """
     if default is msgspec.NODEFAULT:
-        return Field(shape)
+        return Field(spec)
     try:
-        plain = projected(to_plain(default), shape)
-        from_plain(plain, strict_type(shape))
-        return Field(shape, msgspec.json.decode(msgspec.json.encode(spelled_out(plain, "$"))))
+        plain = projected(to_plain(default), spec)
+        from_plain(plain, strict_type(spec))
+        return Field(spec, msgspec.json.decode(msgspec.json.encode(spelled_out(plain, "$"))))
     except PLAIN_ERRORS as error:
         raise BadConfiguration(
-            f"{path}: the default {default!r} is not of the type {shape}"
+            f"{path}: the default {default!r} is not of the type {spec}"
         ) from error
 
 
@@ -289,13 +289,13 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
     return f"{prefix}{plain}" if isinstance(plain, float) and not math.isfinite(plain) else plain
 
 
-def _with_floats(default: Any, shape: Shape) -> Any:
-    """Undo `spelled_out` for a default of `shape`."""
+def _with_floats(default: Any, spec: TypeSpec) -> Any:
+    """Undo `spelled_out` for a default of `spec`."""
     if isinstance(default, dict):
-        return {key: _with_floats(each, shape) for key, each in default.items()}
+        return {key: _with_floats(each, spec) for key, each in default.items()}
     if isinstance(default, list):
-        return [_with_floats(each, shape) for each in default]
-    is_float = default in NOT_FINITE and any(each.kind == "float" for each in shape.walk())
+        return [_with_floats(each, spec) for each in default]
+    is_float = default in NOT_FINITE and any(each.kind == "float" for each in spec.walk())
     return float(default[1:]) if is_float else default
 
 
@@ -304,60 +304,60 @@ def with_plain_keys(value: dict[Any, Any]) -> dict[Any, Any]:
     return {key._value_ if isinstance(key, enum.Enum) else key: each for key, each in value.items()}
 
 
-def projected(value: Any, shape: Shape) -> Any:
-    """Return a plain value without the fields that `shape` lacks."""
+def projected(value: Any, spec: TypeSpec) -> Any:
+    """Return a plain value without the fields that `spec` lacks."""
     is_map, is_array = isinstance(value, dict), isinstance(value, list | tuple)
-    match shape.kind:
+    match spec.kind:
         case "record" if is_map:
             value = with_plain_keys(value)
             return {
-                name: projected(value[name], field.shape)
-                for name, field in shape.fields.items()
+                name: projected(value[name], field.spec)
+                for name, field in spec.fields.items()
                 if name in value
             }
         case "dict" if is_map:
-            return {key: projected(each, shape.items[1]) for key, each in value.items()}
+            return {key: projected(each, spec.items[1]) for key, each in value.items()}
         case "list" if is_array:
-            return [projected(each, shape.items[0]) for each in value]
+            return [projected(each, spec.items[0]) for each in value]
         case "table" if is_array:
-            return [[key, projected(row, shape.items[1])] for key, row in value]
-        case "tuple" if is_array and len(value) == len(shape.items):
-            return [projected(each, of) for each, of in zip(value, shape.items, strict=True)]
+            return [[key, projected(row, spec.items[1])] for key, row in value]
+        case "tuple" if is_array and len(value) == len(spec.items):
+            return [projected(each, of) for each, of in zip(value, spec.items, strict=True)]
         case "union" if is_map or is_array:
             kinds = ("record", "dict") if is_map else ("list", "tuple")
-            return next((projected(value, of) for of in shape.items if of.kind in kinds), value)
+            return next((projected(value, of) for of in spec.items if of.kind in kinds), value)
     return value
 
 
 def strict_type(
-    shape: Shape, has_tuple_keys: bool = True, is_key: bool = False, has_defaults: bool = False
+    spec: TypeSpec, has_tuple_keys: bool = True, is_key: bool = False, has_defaults: bool = False
 ) -> Any:
-    """Return a type by which msgspec accepts exactly the plain values of `shape`.
+    """Return a type by which msgspec accepts exactly the plain values of `spec`.
 
     Unless `has_tuple_keys`, it refuses a dict's key with a `tuple[X, ...]`, as txraft 0.1 did.
     Unless `has_defaults`, a record's field that is left out becomes None.
     """
     items: Any = tuple(
-        strict_type(each, has_tuple_keys, is_key or (shape.kind, at) == ("dict", 0), has_defaults)
-        for at, each in enumerate(shape.items)
+        strict_type(each, has_tuple_keys, is_key or (spec.kind, at) == ("dict", 0), has_defaults)
+        for at, each in enumerate(spec.items)
     )
     generic: Mapping[str, Any] = {"list": list, "tuple": tuple, "dict": dict, "union": Union}
     made: Any
-    if shape.kind == "record":
+    if spec.kind == "record":
         fields: list[Any] = []
-        for at, (name, field) in enumerate(shape.fields.items()):
-            kind = strict_type(field.shape, has_tuple_keys, has_defaults=has_defaults)
+        for at, (name, field) in enumerate(spec.fields.items()):
+            kind = strict_type(field.spec, has_tuple_keys, has_defaults=has_defaults)
             fields.append((f"f{at}", kind, _option(name, field, kind, has_defaults)))
         made = msgspec.defstruct("Record", fields, kw_only=True, forbid_unknown_fields=True)
-    elif shape.kind == "table":
+    elif spec.kind == "table":
         made = generic["list"][generic["tuple"][items]]
-    elif shape.kind == "list" and is_key and has_tuple_keys:
+    elif spec.kind == "list" and is_key and has_tuple_keys:
         made = generic["tuple"][items[0], ...]
-    elif shape.kind == "enum":
-        made = Literal[shape.values]
+    elif spec.kind == "enum":
+        made = Literal[spec.values]
     else:
-        made = generic[shape.kind][items] if shape.kind in generic else _SCALARS[shape.kind][1]
-    return Annotated[made, msgspec.Meta(**shape.limits)] if shape.limits else made
+        made = generic[spec.kind][items] if spec.kind in generic else _SCALARS[spec.kind][1]
+    return Annotated[made, msgspec.Meta(**spec.limits)] if spec.limits else made
 
 
 def _option(name: str, field: Field, kind: Any, has_default: bool) -> Any:
@@ -366,6 +366,6 @@ def _option(name: str, field: Field, kind: Any, has_default: bool) -> Any:
     if has_default:
         # Schema format 1 has null for a float that is not finite.
         with suppress(*PLAIN_ERRORS):
-            default = msgspec.convert(_with_floats(field.default, field.shape), kind)
+            default = msgspec.convert(_with_floats(field.default, field.spec), kind)
             return msgspec.field(name=name, default_factory=lambda: default)
     return msgspec.field(name=name, default=None)

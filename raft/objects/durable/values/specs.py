@@ -1,27 +1,27 @@
 """The stored types as data.
 
-The cluster records one shape for each field, which covers all that any release may have stored,
-and the fingerprints of the shapes that it has accepted. Code with a known fingerprint always
-starts, which permits a rollback. Other code must be able to read the recorded shape.
+The cluster records one type spec for each field, which covers all that any release may have stored,
+and the fingerprints of the specs that it has accepted. Code with a known fingerprint always
+starts, which permits a rollback. Other code must be able to read the recorded spec.
 
 Format:
 
 The row of `$types` is a MessagePack map. Here and within it, a key with an empty value is left out.
 
     fields     the first name of each field of the class -> its part
-    accepted   that name -> the fingerprints of its shapes, in the order of their releases;
+    accepted   that name -> the fingerprints of its specs, in the order of their releases;
                under the empty name, those of the sets of all names; under "$commands", those of the
                commands' signatures; under "$before:" and a name, those that the field had before a
                restore, if the backup lacked any of them; under "$replaced", the fields of records
                that migrations have replaced, as "Class.field"; under "$migrations", "VERSION NAME"
                for each that has run; under "$defaults:" and a name, those of its written defaults,
                or only the first one if it is computed
-    exact      that name -> its shape, with styles, in the last release that has led while no
+    exact      that name -> its spec, with styles, in the last release that has led while no
                migration was due; under "$timer:" and a command's name, its arguments as a record
 
 A *part* describes a field of the class or of a record:
 
-    shape      its type
+    shape      its spec
     optional   whether a row may lack it
     default    its first default, encoded, which is its value in a row that lacks it
     names      the names that it has had in the code, the latest last
@@ -30,11 +30,11 @@ A *part* describes a field of the class or of a record:
     absent     whether that release lacks it, as after a rollback too
     defaults   the fingerprints of its defaults in the releases that have led
 
-A *shape* describes a type:
+A *spec* (`TypeSpec`) is a type descriptor:
 
     kind       the name of a scalar, or any, enum, flag, list, set, deque, tuple, dict, pairs,
                record, union or table
-    items      the shapes inside a container, a union or a table
+    items      the specs inside a container, a union or a table
     fields     the first name of each field of a record -> its part
     values     the stored values of an enum, a flag or a Literal
     members    name -> value for an enum or a flag; name -> position for a NamedTuple in a key
@@ -45,7 +45,7 @@ A *shape* describes a type:
     extras     whether a release has allowed extra fields in this record
     recursive  whether this union contains itself
     back       where a record or union occurs within itself, 1 + the number of records around its
-               definition; such a shape has no items or fields
+               definition; such a spec has no items or fields
     style      only in `exact`: its style
 
 A *style* describes the Python class of a type's values:
@@ -111,11 +111,11 @@ class Style(Struct, frozen=True, omit_defaults=True):
     is_custom: bool = False
 
 
-class Shape(Struct, frozen=True, omit_defaults=True):
+class TypeSpec(Struct, frozen=True, omit_defaults=True):
     """One annotation; see the format above."""
 
     kind: str
-    items: tuple[Shape, ...] = ()
+    items: tuple[TypeSpec, ...] = ()
     fields: dict[str, Part] = {}
     values: tuple[Any, ...] = ()
     members: dict[str, Any] = {}
@@ -138,8 +138,8 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         return f"{kind}[{inside}]" if inside else kind
 
     @property
-    def alternatives(self) -> tuple[Shape, ...]:
-        """The members of a union, or else this shape."""
+    def alternatives(self) -> tuple[TypeSpec, ...]:
+        """The members of a union, or else this spec."""
         return self.items if self.kind == "union" and not self.back else (self,)
 
     @property
@@ -156,8 +156,8 @@ class Shape(Struct, frozen=True, omit_defaults=True):
             return {name for each in self.items for name in each.plain_types}
         return {_PLAIN_TYPES.get(self.kind, "str")}
 
-    def counterpart(self, own: Shape) -> Shape | None:
-        """Return the member of this recorded shape that holds the values of the member `own`."""
+    def counterpart(self, own: TypeSpec) -> TypeSpec | None:
+        """Return the member of this recorded spec that holds the values of the member `own`."""
         found = [each for each in self.alternatives if each.kind == own.kind]
         if own.tagged:
             return next((each for each in found if each.tag == own.tag), None)
@@ -167,7 +167,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
             (each for each in fitting if each.tag == own.tag), fitting[0] if fitting else None
         )
 
-    def reserved_beside(self, member: Shape) -> frozenset[str]:
+    def reserved_beside(self, member: TypeSpec) -> frozenset[str]:
         """Return the plain types of the other members, except for numbers that `member` equals."""
         equal = ("int", "float") if member.kind in ("int", "float") else ("int",)
         others = (it for it in self.alternatives if it.kind not in equal and not it.tagged)
@@ -175,14 +175,14 @@ class Shape(Struct, frozen=True, omit_defaults=True):
 
     def outline(self) -> Any:
         """Return all that decides how a value is read."""
-        fields = sorted((at, it.optional, it.shape.outline()) for at, it in self.fields.items())
+        fields = sorted((at, it.optional, it.spec.outline()) for at, it in self.fields.items())
         items = [each.outline() for each in self.items]
         items = sorted(items, key=repr) if self.kind == "union" else items
         values = sorted(map(repr, (*self.values, *self.members.items())))
         return self.kind, items, fields, values, self.tagged and self.tag, self.back
 
-    def as_read_by(self, own: Shape) -> Shape:
-        """Return this recorded shape without what cannot affect the values that `own` reads.
+    def as_read_by(self, own: TypeSpec) -> TypeSpec:
+        """Return this recorded spec without what cannot affect the values that `own` reads.
 
         That is the fields and enum members that only other releases have, and the former names.
         """
@@ -191,21 +191,21 @@ class Shape(Struct, frozen=True, omit_defaults=True):
             if each.back or (found := self.counterpart(each)) is None:
                 continue
             fields = {
-                name: Part(part.shape.as_read_by(each.fields[name].shape), default=part.default)
+                name: Part(part.spec.as_read_by(each.fields[name].spec), default=part.default)
                 for name, part in sorted(found.fields.items())
                 if name in each.fields
             }
-            items = tuple(map(Shape.as_read_by, found.items, each.items))
+            items = tuple(map(TypeSpec.as_read_by, found.items, each.items))
             members[self.alternatives.index(found)] = msgspec.structs.replace(
                 found, items=items, fields=fields, values=(*sorted(found.plain_types),), members={}
             )
-        return Shape("union", tuple(members))
+        return TypeSpec("union", tuple(members))
 
 
 class Part(Struct, frozen=True, omit_defaults=True):
     """A field of the class or of a record; see the format above."""
 
-    shape: Shape
+    spec: TypeSpec = msgspec.field(name="shape")
     optional: bool = False
     default: bytes = b""
     names: tuple[str, ...] = ()
@@ -225,15 +225,15 @@ class Recorded(Struct, omit_defaults=True):
 
     fields: dict[str, Part] = {}
     accepted: dict[str, list[str]] = {}
-    exact: dict[str, Shape] = {}
+    exact: dict[str, TypeSpec] = {}
 
 
 class Release:
-    """This code, in relation to the recorded shape of one field.
+    """This code, in relation to the recorded spec of one field.
 
     Attributes:
-        number: the position of its own shape among those that the cluster has accepted, or that of
-            a later release's shape if a restore has put that first.
+        number: the position of its own spec among those that the cluster has accepted, or that of
+            a later release's spec if a restore has put that first.
         retired: the names in the class statement.
         lacks_fields: becomes true when a converter learns of stored fields that its class lacks.
         deleted: those among them, as "Class.field", that are not of a later release.
@@ -251,5 +251,5 @@ class Release:
 
 
 def fingerprint(outline: Any) -> str:
-    """Return a short hash of the outline of a shape, or of a list of names."""
+    """Return a short hash of the outline of a spec, or of a list of names."""
     return sha256(msgspec.msgpack.encode(outline)).hexdigest()[:16]
