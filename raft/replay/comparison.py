@@ -8,7 +8,7 @@ from typing import Literal
 from attrs import define, field, frozen
 
 from raft.errors import BadConfiguration
-from raft.formats.checkpoint import Checkpoint
+from raft.formats.saved_digest import SavedDigest
 from raft.replay.recording import Entry, Recording, State
 from raft.replay.report import Difference, Report
 from raft.replay.source import Source
@@ -118,8 +118,8 @@ class SnapshotComparison:
             return
         self.report.compared_snapshots.append(index)
 
-    def compare_checkpoint(self, own: Checkpoint | None, stored: Checkpoint) -> None:
-        """Report a difference if the replay's checkpoint `own` contradicts the node's, `stored`.
+    def compare_saved_digest(self, own: SavedDigest | None, stored: SavedDigest) -> None:
+        """Report a difference if the replay's saved digest `own` contradicts the node's, `stored`.
 
         A node makes the same check when it starts.
         """

@@ -290,8 +290,8 @@ class _Run:
             stops |= self._comparison.state_indexes
         if (divergence := self._log.survey.divergence) is not None:
             stops.add(divergence.compared_index)
-        if (checkpoint := self._log.checkpoint) is not None:
-            stops.add(checkpoint.last_index)
+        if (saved_digest := self._log.saved_digest) is not None:
+            stops.add(saved_digest.last_index)
         return sorted(stops)
 
     def _apply(self, replica: ReplayingReplica, last_index: int) -> None:
@@ -350,8 +350,8 @@ class _Run:
         is_compared = comparison and index in comparison.state_indexes
         is_stored = index in self._snapshots.stored
         self._check_divergence(replica)
-        if (stored := self._log.checkpoint) is not None and stored.last_index == index:
-            self._snapshots.compare_checkpoint(replica.checkpoint(), stored)
+        if (stored := self._log.saved_digest) is not None and stored.last_index == index:
+            self._snapshots.compare_saved_digest(replica.checkpoint(), stored)
         if not (is_recorded or is_compared or is_stored):
             return
         state, size_bytes = self._hash(replica)

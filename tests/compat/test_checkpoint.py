@@ -1,6 +1,6 @@
 """A checkpoint of format 1 stays readable; an unreadable one would be ignored without notice."""
 
-from raft.storage.directory.checkpoint import decode_checkpoint
+from raft.storage.directory.saved_digest import decode_saved_digest
 
 STORED = bytes.fromhex(
     "52414654434b50310700000000000000080000000000000009000000000000000a00000000000000"
@@ -9,7 +9,7 @@ STORED = bytes.fromhex(
 
 
 def test_a_checkpoint_of_format_1_is_read():
-    assert decode_checkpoint(STORED, "0123456789abcdef") == (
+    assert decode_saved_digest(STORED, "0123456789abcdef") == (
         7,
         8,
         9,
@@ -18,4 +18,4 @@ def test_a_checkpoint_of_format_1_is_read():
         12,
         b"xxxxxxxx",
     )
-    assert decode_checkpoint(STORED, "another directory") is None
+    assert decode_saved_digest(STORED, "another directory") is None

@@ -63,7 +63,7 @@ def test_the_state_machine_is_recorded(code, command, line):
 @pytest.mark.parametrize("is_same_code", [False, True])
 def test_the_filled_containers_are_read(is_same_code, file):
     line = Path(__file__).with_name(file).read_text()
-    directory = SimpleNamespace(path="data", read_hint={"filled": line}.get)
+    directory = SimpleNamespace(path="data", read_marker={"filled": line}.get)
     replica = Replica(machine := Adder())
     machine.rows, replica.last_applied = {}, 6
     code = json.loads(line)[1] if is_same_code else "other"
@@ -75,7 +75,7 @@ def test_the_filled_containers_are_read(is_same_code, file):
 def test_the_columns_are_read(monkeypatch):
     monkeypatch.setattr(RealFiles, "access", RealFiles.access)
     line = Path(__file__).with_name("filled-2.json").read_text()
-    directory, storage = SimpleNamespace(read_hint={"filled": line}.get), MemoryStorage()
+    directory, storage = SimpleNamespace(read_marker={"filled": line}.get), MemoryStorage()
     other, machine = Filled(directory, storage, "other").other_release(), type("Old", (), {})()
     machine.rows = {name: {"name": name} for name in ("ada", "bob")}
     now = columns_of(machine, (), other.in_snapshot.keys)

@@ -24,7 +24,7 @@ from raft.node.log.entries import READ_BYTES
 from raft.node.log.node_log import NodeLog
 from raft.replica.restoration import resolves_divergence
 from raft.storage.directory.data_directory import DataDirectory
-from raft.storage.directory.hints import DISPUTED
+from raft.storage.directory.marker_files import DISPUTED
 
 _log = Logger()
 
@@ -76,14 +76,14 @@ class RestartRecovery:
             self._decide(self.refusal)
         elif self.divergence.unresolved is not None and not self.is_recorded:
             self.is_recorded = True
-            self.directory.write_hint(DISPUTED, str(self.divergence.unresolved.index))
+            self.directory.write_marker(DISPUTED, str(self.divergence.unresolved.index))
         elif (
             self.is_recorded and self.divergence.unresolved is None and self.divergence.agreed_index
         ):
             # A start must not replay to a digest from the time of the divergence.
             self.saved_digests.write_now()
             self.is_recorded = False
-            self.directory.write_hint(DISPUTED, "")
+            self.directory.write_marker(DISPUTED, "")
 
     def _decide(self, refusal: BadConfiguration) -> None:
         context, server = self.context, self.context.server

@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration
-from raft.formats.checkpoint import Checkpoint
+from raft.formats.saved_digest import SavedDigest
 from raft.interfaces import Recovered
 from raft.node.context import NodeContext
 from raft.node.log.entries import READ_BYTES
@@ -38,8 +38,8 @@ class OtherResults(BadConfiguration):
 
 
 def usable_saved_digest(
-    stored: Checkpoint | None, replica: Replica, recovered: Recovered, is_new: bool
-) -> Checkpoint | None:
+    stored: SavedDigest | None, replica: Replica, recovered: Recovered, is_new: bool
+) -> SavedDigest | None:
     """Return `stored` if a starting node can replay its log up to it, or else None.
 
     An on-disk state machine replays only if it `is_new` here.
@@ -49,7 +49,7 @@ def usable_saved_digest(
     return stored if stored is not None and _is_usable(stored, replica, recovered) else None
 
 
-def may_refuse_start(context: NodeContext, stored: Checkpoint) -> bool:
+def may_refuse_start(context: NodeContext, stored: SavedDigest) -> bool:
     """Return whether a replay to another digest keeps this node from starting [RULES V5]."""
     _, configuration = context.server.log.configuration_at(stored.last_index)
     return context.replica.class_machine is not None or len(configuration.voters) != 1
@@ -58,7 +58,7 @@ def may_refuse_start(context: NodeContext, stored: Checkpoint) -> bool:
 def replay_to_saved_digest(
     context: NodeContext,
     recovered: Recovered,
-    stored: Checkpoint,
+    stored: SavedDigest,
     discard: Callable[[], None] | None,
     differs: Callable[[], None],
 ) -> tuple[int, int] | None:
@@ -108,7 +108,7 @@ def replay_to_saved_digest(
     return first, last
 
 
-def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> None:
+def _report_difference(context: NodeContext, stored: SavedDigest, first: int) -> None:
     """Log that a replay has given another digest, or raise if the node may not start with it."""
     last = stored.last_index
     cause = (
@@ -132,7 +132,7 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
     )
 
 
-def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
+def _is_usable(stored: SavedDigest, replica: Replica, recovered: Recovered) -> bool:
     """Return whether the log still has the committed entries that led to a saved digest."""
     index = stored.last_index
     if index <= replica.last_applied:
@@ -170,7 +170,7 @@ class SavedDigestWriter:
     """The entry of the digest in the file. Invariant: it never decreases; `_lock` guards it."""
 
     def write(self, now: float) -> None:
-        """Start writing the current state's digest and log index to the checkpoint file.
+        """Start writing the current state's digest and log index to the file `checkpoint`.
 
         If the replica has no digest to offer, this only postpones `due`.
         """
@@ -181,14 +181,14 @@ class SavedDigestWriter:
         self.due, self.written_index = float("inf"), saved_digest.last_index
         self.in_thread(self._store, saved_digest, False).addBoth(self._written)
 
-    def _store(self, saved_digest: Checkpoint, is_synced: bool) -> None:
+    def _store(self, saved_digest: SavedDigest, is_synced: bool) -> None:
         with self._lock:
             # `write_now` may have overtaken the thread.
             if saved_digest.last_index >= self.stored_index:
-                self.directory.write_checkpoint(saved_digest, is_synced)
+                self.directory.write_saved_digest(saved_digest, is_synced)
                 self.stored_index = saved_digest.last_index
 
-    def _current(self) -> Checkpoint | None:
+    def _current(self) -> SavedDigest | None:
         if self.context.is_directory_lost:
             return None
         # With `hold` the log is not replayed, so the saved digest is the later one.

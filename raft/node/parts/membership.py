@@ -21,7 +21,7 @@ from raft.node.members.relocation import Relocation
 from raft.node.parts.shared import Shared
 from raft.node.recovery.restorations import holds_state
 from raft.node.upgrades.machine_versions import MachineVersions
-from raft.storage.directory import hints
+from raft.storage.directory import marker_files
 from raft.storage.directory.starts import PeerStartHistories
 
 
@@ -41,7 +41,7 @@ class Membership:
         self.bootstrap = BootstrapWatch(context)
         self.records = ClusterRecords(context, shared.directory, shared.basics.bootstrap_record)
         self.clones = ClonedDirectories(context.clock, network)
-        store = partial(shared.directory.write_hint, hints.ADDRESSES)
+        store = partial(shared.directory.write_marker, marker_files.ADDRESSES)
         self.relocation = Relocation(context, network, store)
         # Cycle: `Relocation` reads the context, through which every refusal finds its addresses.
         context.client_address = self.relocation.client_address

@@ -55,7 +55,7 @@ class Engines:
 
     Attributes:
         known: the engine in the last handshake of each peer.
-        store: replaces the hint.
+        store: replaces the marker file.
         transfer: transfers the leadership to a node, with a timeout in seconds.
         foreign_end: the commands below this index may have been run by another engine.
         copy_end: a state below this index needs a copy even if no command follows, because a leader
@@ -93,7 +93,7 @@ class Engines:
         return self.context.replica.resolved.engine
 
     def begin(self, marker: str) -> None:
-        """Resume from the stored hint."""
+        """Resume from the stored marker file."""
         context, found = self.context, _MARKER.fullmatch(marker)
         if found is None:
             is_empty = not context.replica.last_applied

@@ -21,7 +21,7 @@ class InheritedUpgrades:
     """Tracks whether this node has inherited manual upgrades.
 
     Attributes:
-        store: replaces the hint in the data directory, or removes it if given "".
+        store: replaces the marker file in the data directory, or removes it if given "".
     """
 
     context: NodeContext
@@ -30,7 +30,7 @@ class InheritedUpgrades:
     _is_joining: bool = False
 
     def begin(self, stored: str) -> None:
-        """Resume from the `stored` hint, or remove it if the node has a value of its own."""
+        """Resume from the `stored` marker file, or remove it if the node has a value of its own."""
         settings = self.context.settings
         if settings.inherits_upgrades:
             self.is_manual = bool(stored)

@@ -25,7 +25,7 @@ class NewCluster:
     """Tracks whether the cluster is new [RULES U1].
 
     Attributes:
-        store: replaces the hint in the data directory, or removes it if given "".
+        store: replaces the marker file in the data directory, or removes it if given "".
         is_new: whether the cluster is new, as of the last `update`.
     """
 
@@ -34,7 +34,7 @@ class NewCluster:
     is_new: bool = False
 
     def begin(self, stored: str) -> None:
-        """Decide at a start, from the `stored` hint, and record the result for the next start."""
+        """Decide at a start, from the `stored` marker file, and record the result for the next start."""
         starts = self.context.identity.start_history.names
         was_new = len(starts) > 1 and stored == self._marker(starts[1])
         is_empty = not founding.has_history(self.context.server)
@@ -43,7 +43,7 @@ class NewCluster:
             self.store(self._marker(starts[0]) if self.is_new else "")
 
     def _marker(self, start: str) -> str:
-        # A start that does not renew the hint makes it invalid.
+        # A start that does not renew the marker file makes it invalid.
         identity = self.context.identity
         return f"{identity.release} {identity.versions[1]} {start}"
 

@@ -29,8 +29,8 @@ from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, RaftError, StateMachineFailed, cause_of
 from raft.formats.backup_file import BackupReader, BackupWriter, encode_meta
-from raft.formats.checkpoint import Checkpoint
 from raft.formats.records import NO_OP_PAYLOAD, Kind, encode, encode_schema
+from raft.formats.saved_digest import SavedDigest
 from raft.interfaces import SnapshotMeta
 from raft.internal_interfaces import NewerState
 from raft.objects import Durable
@@ -92,7 +92,7 @@ def replay(
         term = 1 + max(max(each.hard_state.current_term, each.last_term) for each in surveys)
         with _running_class():
             former = FormerReplica(make()) if _is_former(log) else None
-            recorded = {each.survey.path: each.checkpoint for each in logs}
+            recorded = {each.survey.path: each.saved_digest for each in logs}
             replica, verified_index = _replayed(former or _empty_replica(), log, recorded)
             index, error = former.engine.last_exception if former else (0, None)
             if error is not None and index > verified_index and not allows_exceptions:
@@ -184,7 +184,7 @@ def _most_recent(logs: Sequence[StoppedLog]) -> StoppedLog:
 
 
 def _replayed(
-    replica: Replica, log: StoppedLog, recorded: Mapping[str, Checkpoint | None]
+    replica: Replica, log: StoppedLog, recorded: Mapping[str, SavedDigest | None]
 ) -> tuple[Replica, int]:
     """Return the state after the whole log, and the last entry at which it is verified, or 0."""
     first, last, verified_index = log.survey.snapshot_index, log.survey.last_index, 0
@@ -212,7 +212,7 @@ def _applied(replica: Replica, log: StoppedLog, last: int) -> Replica:
     return replica
 
 
-def _is_verified(replica: Replica, recorded: Mapping[str, Checkpoint | None]) -> bool:
+def _is_verified(replica: Replica, recorded: Mapping[str, SavedDigest | None]) -> bool:
     """Return whether a node has recorded the present digest; raise if one has another."""
     own, is_verified = replica.checkpoint(), False
     for path, theirs in recorded.items():

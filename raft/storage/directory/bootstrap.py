@@ -19,7 +19,7 @@ from typing import Final
 from raft.core.founding import FOUNDING_TERM
 from raft.errors import StorageDamaged
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
-from raft.storage.directory.hints import ADDRESSES, NEW_CLUSTER, STATE_MACHINE, UPGRADES
+from raft.storage.directory.marker_files import ADDRESSES, NEW_CLUSTER, STATE_MACHINE, UPGRADES
 from raft.storage.files import Files
 from raft.storage.readonly import ReadOnlyFiles
 from raft.storage.wal.recovery import LogRecovery

@@ -32,49 +32,49 @@ from typing import Final
 
 from zlib_ng.zlib_ng import crc32
 
-from raft.formats.checkpoint import Checkpoint
+from raft.formats.saved_digest import SavedDigest
 from raft.storage.files import Files, read_file, sync, write_all
 
-CHECKPOINT_NAME: Final = "checkpoint"
+SAVED_DIGEST_NAME: Final = "checkpoint"
 
 _MAGIC: Final = b"RAFTCKP1"
 _BODY: Final = struct.Struct("<8sQQQQ8sQ8s")
 
 
-def encode_checkpoint(checkpoint: Checkpoint, incarnation: str) -> bytes:
+def encode_saved_digest(digest: SavedDigest, incarnation: str) -> bytes:
     """Return the content of the file `checkpoint`."""
-    body = _BODY.pack(_MAGIC, *checkpoint)
+    body = _BODY.pack(_MAGIC, *digest)
     return body + crc32(incarnation.encode() + body).to_bytes(4, "little")
 
 
-def decode_checkpoint(content: bytes, incarnation: str) -> Checkpoint | None:
+def decode_saved_digest(content: bytes, incarnation: str) -> SavedDigest | None:
     """Decode the file's content; return None if it is torn, or belongs to another directory."""
     if len(content) < _BODY.size:
         return None
-    found = Checkpoint(*_BODY.unpack_from(content)[1:])
-    return found if content.startswith(encode_checkpoint(found, incarnation)) else None
+    found = SavedDigest(*_BODY.unpack_from(content)[1:])
+    return found if content.startswith(encode_saved_digest(found, incarnation)) else None
 
 
-def read_checkpoint(files: Files, path: str, incarnation: str) -> Checkpoint | None:
-    """Return the checkpoint of the directory `path`, or None if it has no usable one. Blocks."""
+def read_saved_digest(files: Files, path: str, incarnation: str) -> SavedDigest | None:
+    """Return the saved digest of the directory `path`, or None if it has no usable one. Blocks."""
     try:
-        content = read_file(files, os.path.join(path, CHECKPOINT_NAME), _BODY.size + 4)
+        content = read_file(files, os.path.join(path, SAVED_DIGEST_NAME), _BODY.size + 4)
     except OSError:
         return None
-    return None if content is None else decode_checkpoint(content, incarnation)
+    return None if content is None else decode_saved_digest(content, incarnation)
 
 
-def write_checkpoint(
-    files: Files, path: str, incarnation: str, checkpoint: Checkpoint, is_synced: bool
+def write_saved_digest(
+    files: Files, path: str, incarnation: str, digest: SavedDigest, is_synced: bool
 ) -> None:
-    """Overwrite the checkpoint of the directory `path`. It blocks, and may raise OSError."""
-    name = os.path.join(path, CHECKPOINT_NAME)
+    """Overwrite the saved digest of the directory `path`. It blocks, and may raise OSError."""
+    name = os.path.join(path, SAVED_DIGEST_NAME)
     try:
         fd = files.open(name)
     except FileNotFoundError:
         fd = files.open(name, create=True)
     try:
-        write_all(files, fd, [encode_checkpoint(checkpoint, incarnation)], 0)
+        write_all(files, fd, [encode_saved_digest(digest, incarnation)], 0)
         if is_synced:
             sync(files, fd)
     finally:

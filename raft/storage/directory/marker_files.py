@@ -1,8 +1,8 @@
-"""Hints: small files with one line of text, whose loss does no harm to the data.
+"""Marker files: small files with one line of text, whose loss does no harm to the data.
 
 Format:
 
-A hint is one line of ASCII. One that is missing or cannot be read counts as empty.
+A marker file is one line of ASCII. One that is missing or cannot be read counts as empty.
 
     new-cluster  while the cluster has no first version or schema, and only this code has run it:
                  the release, the state machine's newest version, and the id of the last start
@@ -43,8 +43,8 @@ CLUSTER_NAME: Final = "cluster-name"
 _MOST_BYTES: Final = 1024
 
 
-def read_hint(files: Files, path: str, name: str) -> str:
-    """Return the hint `name` of the directory `path`, or "". Blocks."""
+def read_marker(files: Files, path: str, name: str) -> str:
+    """Return the marker file `name` of the directory `path`, or "". Blocks."""
     most_bytes = None if name == FILLED else _MOST_BYTES
     try:
         content = read_file(files, os.path.join(path, name), most_bytes) or b""
@@ -53,8 +53,8 @@ def read_hint(files: Files, path: str, name: str) -> str:
     return content.decode("ascii", "replace").strip()
 
 
-def write_hint(files: Files, path: str, name: str, text: str) -> None:
-    """Replace the hint `name`, or remove it if `text` is empty. It blocks, and ignores errors."""
+def write_marker(files: Files, path: str, name: str, text: str) -> None:
+    """Replace the marker file `name`, or remove it if `text` is empty. It blocks, and ignores errors."""
     with contextlib.suppress(OSError):
         if text:
             replace_file(files, path, name, f"{text}\n".encode("ascii"))

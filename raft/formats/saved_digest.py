@@ -1,11 +1,11 @@
-"""A replica's digest at one entry, as `raft.storage.directory.checkpoint` stores it."""
+"""A replica's digest at one entry, as `raft.storage.directory.saved_digest` stores it."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
 
-class Checkpoint(NamedTuple):
+class SavedDigest(NamedTuple):
     """The digests after applying the log up to `last_index`; see `raft.replica.digest`."""
 
     last_index: int
@@ -16,8 +16,8 @@ class Checkpoint(NamedTuple):
     effects_origin: int
     effects: bytes
 
-    def contradicts(self, other: Checkpoint) -> bool:
-        """Return whether two checkpoints of one entry show that the states differ.
+    def contradicts(self, other: SavedDigest) -> bool:
+        """Return whether two saved digests of one entry show that the states differ.
 
         Digests that started at different entries (`origin`) cannot be compared, and contradict
         nothing.

@@ -1,4 +1,4 @@
-"""Finds the state machine of a directory that has no label, because an earlier release wrote it.
+"""Finds the state machine of a directory in which an earlier release has recorded no identity.
 
 The built-in state machines can be tried on its log. Of any other, the files show only that it is
 none of those.
@@ -15,8 +15,8 @@ from attrs import frozen
 
 from raft import add_ons
 from raft.errors import BadConfiguration, StateMachineFailed
-from raft.formats.checkpoint import Checkpoint
 from raft.formats.records import Kind, Record, decode_version
+from raft.formats.saved_digest import SavedDigest
 from raft.interfaces import HIGHEST_INDEX, IStorage, Recovered
 from raft.node.integrity.machine_identity import BUILT_IN, CLASS, HAND_WRITTEN, MachineIdentity
 from raft.node.log.entries import READ_BYTES, stored_records
@@ -45,7 +45,7 @@ class StoredLog:
 
     storage: IStorage
     recovered: Recovered
-    checkpoint: Checkpoint | None
+    saved_digest: SavedDigest | None
     path: str
 
     def identity(self, own: MachineIdentity) -> MachineIdentity | None:
@@ -55,7 +55,7 @@ class StoredLog:
         if any(each.kind == Kind.SCHEMA for each in self._records()):
             # A hand-written state machine may have a schema too.
             return MachineIdentity(CLASS) if own.kind == BUILT_IN else None
-        if self.checkpoint is None and has_database(Path(self.path, "machine")):
+        if self.saved_digest is None and has_database(Path(self.path, "machine")):
             # A subclass of the built-in database has the same files.
             return (
                 None
@@ -63,10 +63,12 @@ class StoredLog:
                 else MachineIdentity(BUILT_IN, SQLITE, "", self.has_commands())
             )
         is_in_memory = own.kind == BUILT_IN and own.name != SQLITE
-        if self.checkpoint is None and is_in_memory and any(Path(self.path).glob("machine/*")):
+        if self.saved_digest is None and is_in_memory and any(Path(self.path).glob("machine/*")):
             return MachineIdentity(HAND_WRITTEN, has_data=self.has_commands())
         if (name := self._matching_built_in(own)) is not None:
-            return MachineIdentity(BUILT_IN, name, "", self._is_accepted_by(name, self.checkpoint))
+            return MachineIdentity(
+                BUILT_IN, name, "", self._is_accepted_by(name, self.saved_digest)
+            )
         if own.kind == HAND_WRITTEN or (own.kind == BUILT_IN and self._may_be_of(own.name)):
             return None
         return MachineIdentity(HAND_WRITTEN, has_data=self.has_commands())
@@ -93,10 +95,10 @@ class StoredLog:
         return MachineIdentity(BUILT_IN if name in _CLASSES else HAND_WRITTEN, name)
 
     def _matching_built_in(self, own: MachineIdentity) -> str | None:
-        """Return a built-in state machine that replays the log to its checkpoint, or None."""
-        if (stored := self.checkpoint) is None:
+        """Return a built-in state machine that replays the log to its saved digest, or None."""
+        if (stored := self.saved_digest) is None:
             return None
-        # Several may give the same results, and the built-in database writes no checkpoint.
+        # Several may give the same results, and the built-in database writes no saved digest.
         for name in sorted(_CLASSES.keys() - {SQLITE}, key=lambda it: (it != own.name, it != "kv")):
             with self._trying(name) as replica:
                 for _ in self._replaying(replica, stored.last_index):
@@ -106,8 +108,8 @@ class StoredLog:
         return None
 
     def _may_be_of(self, name: str) -> bool:
-        """Return whether a log that no checkpoint describes looks like that of a built-in one."""
-        if self.checkpoint is not None and name != SQLITE:
+        """Return whether a log that no saved digest describes looks like that of a built-in one."""
+        if self.saved_digest is not None and name != SQLITE:
             return False
         with self._trying(name) as replica:
             # Each of them switches to its newest version at once, even if no command follows.
@@ -116,7 +118,7 @@ class StoredLog:
                 return True
         return self._is_accepted_by(name, None)
 
-    def _is_accepted_by(self, name: str, until: Checkpoint | None) -> bool:
+    def _is_accepted_by(self, name: str, until: SavedDigest | None) -> bool:
         """Return whether a built-in state machine accepts one of the commands."""
         with self._trying(name) as replica:
             for _ in self._replaying(replica, until.last_index if until else HIGHEST_INDEX):
