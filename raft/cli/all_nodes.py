@@ -59,13 +59,13 @@ def gather(cluster: Cluster) -> list[Row]:
     rows: dict[str, Row] = {}
     asked: set[str] = set()
     wanted: dict[str, str] = dict.fromkeys(cluster.endpoints, "")
-    first, survey = FoundCluster(), StatusRounds(cluster)
+    first, rounds = FoundCluster(), StatusRounds(cluster)
     while wanted:
         asked.update(wanted)
-        found = list(of_one_cluster(survey.ask(wanted), first))
+        found = list(of_one_cluster(rounds.ask(wanted), first))
         forwarders = [row.address for row in found if row.status and row.status.get("forward")]
-        if may_repeat := bool(forwarders and not survey.through):
-            survey.through = forwarders[0]
+        if may_repeat := bool(forwarders and not rounds.through):
+            rounds.through = forwarders[0]
         members: dict[str, str] = {}
         for row in found:
             # Two addresses may lead to the same node. A node that failed may be queried again at

@@ -78,7 +78,7 @@ def show(directory: str, keys: Keyring, as_json: bool, start: int | None, limit:
     With --json, each entry is printed on one line with its complete command.
     """
     with stopped_log(directory, keys) as found:
-        first, end = found.survey.first_index, found.survey.last_index + 1
+        first, end = found.summary.first_index, found.summary.last_index + 1
         if start is not None and not first <= start < end:
             raise NotFound(f"the log has the entries {first} to {end - 1}, and not {start}")
         start = start or max(first, end - limit)
@@ -108,18 +108,18 @@ def _cells(entry: dict[str, Any]) -> list[object]:
 def stat(directory: str, keys: Keyring, as_json: bool) -> None:
     """Print the log's node and cluster, its range of entries, and its disk usage."""
     with progress("Reading"), stopped_log(directory, keys) as found:
-        survey = found.survey
+        summary = found.summary
         kinds = Counter(
-            each.kind for each in found.records(survey.first_index, survey.last_index + 1)
+            each.kind for each in found.records(summary.first_index, summary.last_index + 1)
         )
     facts = {
-        "server_id": survey.identity.server_id,
-        "cluster_id": survey.identity.cluster_id,
-        "members": sorted(survey.configuration.ids),
-        "term": survey.hard_state.current_term,
-        "first_index": survey.first_index,
-        "last_index": survey.last_index,
-        "snapshot_index": survey.snapshot_index,
+        "server_id": summary.identity.server_id,
+        "cluster_id": summary.identity.cluster_id,
+        "members": sorted(summary.configuration.ids),
+        "term": summary.hard_state.current_term,
+        "first_index": summary.first_index,
+        "last_index": summary.last_index,
+        "snapshot_index": summary.snapshot_index,
         "entries": {Kind(kind).name.lower(): count for kind, count in kinds.most_common()},
         "log_file_bytes": sum(each.stat().st_size for each in Path(directory).glob("*.wal")),
         "snapshot_file_bytes": sum(each.stat().st_size for each in Path(directory).glob("*.snap")),

@@ -38,7 +38,7 @@ def _no_op_before(log: StoppedLog, index: int) -> bytes:
     def between(start: int, end: int) -> list[bytes]:
         return [each.payload for each in log.records(start, end) if each.kind == Kind.NO_OP]
 
-    first, newest = log.survey.first_index, log.survey.snapshot_index
+    first, newest = log.summary.first_index, log.summary.snapshot_index
     snapshots = [each for each in log.snapshots.indexes() if first - 1 <= each <= newest]
     earlier = max((each for each in snapshots if each < index), default=0)
     if found := between(max(first, earlier + 1), index):

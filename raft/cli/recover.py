@@ -15,13 +15,20 @@ from raft.cli.key_options import key_options
 from raft.cli.tables import print_table
 from raft.errors import BadConfiguration, RaftError
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage.repair.survey import RecoveryPlan, Survey, Wreck, look, plan, survey
-from raft.storage.repair.survey import recover as carry_out
+from raft.storage.repair.disaster import (
+    DirectorySummary,
+    RecoveryPlan,
+    Wreck,
+    inspect_directory,
+    look,
+    plan,
+)
+from raft.storage.repair.disaster import recover as carry_out
 
 FAILED = 1
 
-Found = Survey | Wreck | RaftError
-"""The result of surveying one data directory: intact, damaged, or unreadable."""
+Found = DirectorySummary | Wreck | RaftError
+"""The result of inspecting one data directory: intact, damaged, or unreadable."""
 
 
 @click.command()
@@ -66,7 +73,7 @@ def recover(
     """
     if only_survey:
         return show(directories, as_json, keys)
-    chosen, *others = (survey(directory, keys) for directory in directories)
+    chosen, *others = (inspect_directory(directory, keys) for directory in directories)
     if cluster_id not in (None, theirs := chosen.identity.cluster_id):
         raise BadConfiguration(f"{chosen.path} has the cluster id {theirs}, not {cluster_id}")
     intended = plan(
@@ -99,9 +106,9 @@ def recover(
     return 0
 
 
-def describe_plan(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]:
+def describe_plan(intended: RecoveryPlan, others: Sequence[DirectorySummary]) -> list[str]:
     """Return the lines that describe what a recovery will do, and which data may be lost."""
-    found, id = intended.survey, intended.survey.identity.server_id
+    found, id = intended.summary, intended.summary.identity.server_id
     gone = sorted(found.configuration.ids - {id})
     alive = {other.identity.server_id for other in others}
     lost = [name for name in gone if name not in alive]
@@ -136,23 +143,23 @@ def describe_plan(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]
 
 
 def show(directories: Sequence[str], as_json: bool, keys: Keyring = NO_KEYS) -> int:
-    """Print a survey of each directory; return 0, or `FAILED` if one is damaged or unreadable."""
+    """Print a summary of each directory; return 0, or `FAILED` if one is damaged or unreadable."""
     found = list(look(directories, keys))
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))
     else:
-        _print_surveys(found)
+        _print_summaries(found)
         for line in remarks(found):
             click.echo(line)
-    return 0 if all(isinstance(each, Survey) for _, each in found) else FAILED
+    return 0 if all(isinstance(each, DirectorySummary) for _, each in found) else FAILED
 
 
-def _print_surveys(found: Sequence[tuple[str, Found]]) -> None:
+def _print_summaries(found: Sequence[tuple[str, Found]]) -> None:
     """Print what is in each directory as a table."""
     rows = []
     headings = ("server", "incarnation", "term", "last entry", "of term", "committed", "members")
     for _, each in found:
-        if isinstance(each, Survey):
+        if isinstance(each, DirectorySummary):
             members = (
                 f"{member.id}" if member.voter else f"({member.id})"
                 for member in each.configuration.members
@@ -232,7 +239,7 @@ def describe_damage(path: str, found: Wreck) -> list[str]:
 
 
 def as_mapping(each: Found) -> dict[str, object]:
-    """Return the survey of a directory as plain values for JSON output."""
+    """Return the summary of a directory as plain values for JSON output."""
     if isinstance(each, RaftError):
         return {"error": str(each)}
     if isinstance(each, Wreck):

@@ -214,14 +214,14 @@ def _encoded_query(argument: str) -> bytes:
 
 
 def _check_outside(option: str, path: str, source: Source) -> None:
-    if Path(path).resolve().is_relative_to(Path(source.log.survey.path).resolve()):
+    if Path(path).resolve().is_relative_to(Path(source.log.summary.path).resolve()):
         raise click.UsageError(f"{option} {path} is in the data directory; name a file outside it")
 
 
 def _save(
     path: str, keys: Keyring, source: Source, meta: SnapshotMeta, chunks: Iterator[bytes]
 ) -> str:
-    identity = source.log.survey.identity
+    identity = source.log.summary.identity
     state = meta.index, meta.term, meta.time_us, meta.machine, meta.machine_version
     described = BackupMeta(identity.cluster_id, *state, identity.server_id, int(time.time()))
     try:
@@ -236,7 +236,7 @@ def _save(
 
 def _writer(path: str, request: _Request, source: Source) -> RecordingWriter:
     _check_outside("--record", path, source)
-    identity = source.log.survey.identity
+    identity = source.log.summary.identity
     header = Header(FORMAT_VERSION, identity.cluster_id, identity.server_id, source.committed_index)
     return RecordingWriter(path, header, NO_KEYS if request.plaintext else request.keys)
 

@@ -103,7 +103,7 @@ class Replayed:
 
     def _facts(self) -> dict[str, object]:
         report, source, writer = self.report, self.source, self._writer
-        identity, failed = source.log.survey.identity, report.failed_index
+        identity, failed = source.log.summary.identity, report.failed_index
         return {
             "verdict": "failed" if report.failure else "different" if report.differences else "ok",
             "server_id": identity.server_id,
@@ -161,7 +161,7 @@ class Replayed:
     def _summary(self) -> Iterator[str]:
         report, source = self.report, self.source
         id, start, last = (
-            source.log.survey.identity.server_id,
+            source.log.summary.identity.server_id,
             source.snapshot_index,
             report.last_index,
         )
@@ -228,7 +228,7 @@ class Replayed:
             )
 
     def _failure_lines(self) -> Iterator[str]:
-        failed, newest = self.report.failed_index, self.source.log.survey.snapshot_index
+        failed, newest = self.report.failed_index, self.source.log.summary.snapshot_index
         if failed is None:
             return
         yield f"The replay stopped at entry {failed}."

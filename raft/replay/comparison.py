@@ -16,7 +16,7 @@ from raft.replay.states import BYTES, CONTENT, ORDER, StateHash
 from raft.replica import Result
 from raft.replica.check.columns import Columns, named, rewritten
 from raft.replica.digest import Digest
-from raft.storage.repair.survey import first_id
+from raft.storage.repair.disaster import first_id
 from raft.testing.machine_fault import REWRITES
 
 ReadColumns = Callable[[Collection[str]], Columns | None]
@@ -139,7 +139,7 @@ class RecordingComparison:
     def __init__(self, recording: Recording, source: Source, report: Report) -> None:
         """Raise `BadConfiguration` if the recording is of another cluster or of other entries."""
         self._recording, self._source, self._report = recording, source, report
-        theirs, ours = recording.header.cluster_id, source.log.survey.identity.cluster_id
+        theirs, ours = recording.header.cluster_id, source.log.summary.identity.cluster_id
         if first_id(theirs) != first_id(ours):
             raise self._foreign(f"it is from cluster {theirs}, but this node belongs to {ours}")
         self._first = max(recording.first_index, source.first_index)
@@ -211,7 +211,7 @@ class RecordingComparison:
         Logs of one cluster differ only after a recovery, or in uncommitted entries of different
         terms.
         """
-        header, identity = self._recording.header, self._source.log.survey.identity
+        header, identity = self._recording.header, self._source.log.summary.identity
         is_committed = index <= min(header.committed_index, self._source.committed_index)
         was_recovered = header.cluster_id != identity.cluster_id
         if index == self._first or not (was_recovered or (has_other_term and not is_committed)):
@@ -250,7 +250,7 @@ class RecordingComparison:
         source, server_id = self._source, self._recording.header.server_id
         return (
             recorded.index == source.snapshot_index
-            and (not recorded.index or server_id == source.log.survey.identity.server_id)
+            and (not recorded.index or server_id == source.log.summary.identity.server_id)
             and state.method == recorded.state.method == BYTES
             and CONTENT in state.differing(recorded.state)
         )

@@ -288,7 +288,7 @@ class _Run:
         stops = {self._source.last_index, *self._source.later_snapshots}
         if self._comparison and self._hashes_states:
             stops |= self._comparison.state_indexes
-        if (divergence := self._log.survey.divergence) is not None:
+        if (divergence := self._log.summary.divergence) is not None:
             stops.add(divergence.compared_index)
         if (saved_digest := self._log.saved_digest) is not None:
             stops.add(saved_digest.last_index)
@@ -395,7 +395,7 @@ class _Run:
 
     def _check_divergence(self, replica: ReplayingReplica) -> None:
         """If the node diverged at this entry, note whose digest the replay has reproduced."""
-        found = self._log.survey.divergence
+        found = self._log.summary.divergence
         if found is None or found.compared_index != replica.last_applied:
             return
         sides = {

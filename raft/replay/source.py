@@ -47,15 +47,15 @@ class Source:
         Raises:
             BadConfiguration: the data does not reach from `first` to `last`.
         """
-        survey = log.survey
+        summary = log.summary
         starts, notes = _starts(log)
         reach = (
-            f"{survey.path} has the states after the entries {starts[0]} to {survey.last_index}"
+            f"{summary.path} has the states after the entries {starts[0]} to {summary.last_index}"
             if starts[0]
-            else f"the log of {survey.path} ends with entry {survey.last_index}"
+            else f"the log of {summary.path} ends with entry {summary.last_index}"
         )
-        last = survey.last_index if last is None else last
-        if last > survey.last_index:
+        last = summary.last_index if last is None else last
+        if last > summary.last_index:
             raise BadConfiguration(f"--to {last} is beyond the log: {reach}")
         if last < starts[0]:
             raise BadConfiguration(f"--to {last} is before the oldest snapshot: {reach}")
@@ -72,52 +72,55 @@ class Source:
     @property
     def committed_index(self) -> int:
         """The last index known to be committed. Nodes do not store their commit index."""
-        survey = self.log.survey
-        if survey.configuration.majority({survey.identity.server_id}) and not survey.is_repairing:
+        summary = self.log.summary
+        if (
+            summary.configuration.majority({summary.identity.server_id})
+            and not summary.is_repairing
+        ):
             # No other node can replace an entry of the only voter.
-            return survey.last_index
-        compared = survey.divergence.compared_index if survey.divergence else 0
-        return min(max(survey.committed, compared), survey.last_index)
+            return summary.last_index
+        compared = summary.divergence.compared_index if summary.divergence else 0
+        return min(max(summary.committed, compared), summary.last_index)
 
 
 def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
     """Return the sorted indexes at which a replay can start, and notes on damaged snapshots."""
-    survey = log.survey
-    starts, notes = [0] if survey.first_index == 1 else [], []
+    summary = log.summary
+    starts, notes = [0] if summary.first_index == 1 else [], []
     for index in sorted(log.snapshots.indexes()):
-        if index < survey.first_index - 1:
+        if index < summary.first_index - 1:
             continue
         try:
-            if index != survey.snapshot_index:
+            if index != summary.snapshot_index:
                 log.snapshots.verify(index)
         except StorageDamaged as error:
             notes.append(f"{error.path} is damaged, and is not used.")
             continue
         # A newer snapshot is valid only once the log has recorded it.
-        if index <= survey.snapshot_index:
+        if index <= summary.snapshot_index:
             starts.append(index)
     if starts[1:] and log.snapshots.verify(starts[-1]).machine == "objects":
         is_former = add_ons.load(add_ons.IS_FORMER_CLASS)
         # A class that has switched to `Durable` under 0.10 has kept what came before the switch.
         while starts[1:] and is_former(
             log.snapshots.verify(starts[0]) if starts[0] else None,
-            log.records(1, survey.last_index + 1),
+            log.records(1, summary.last_index + 1),
         ):
             del starts[0]
     return starts, notes
 
 
 def _remarks(log: StoppedLog) -> Iterator[str]:
-    survey = log.survey
+    summary = log.summary
     if log.dropped_bytes:
         yield (
-            f"The log ends with a torn write after entry {survey.last_index}. It is left out, as "
+            f"The log ends with a torn write after entry {summary.last_index}. It is left out, as "
             "at a start of the node."
         )
-    if survey.is_pending:
+    if summary.is_pending:
         yield "A recovery was begun. Its entries are in the log after the next start of the node."
-    if survey.is_repairing:
-        yield f"The log is being repaired, and lacks entries up to {survey.lost[1]}."
-    if (found := survey.divergence) is not None:
+    if summary.is_repairing:
+        yield f"The log is being repaired, and lacks entries up to {summary.lost[1]}."
+    if (found := summary.divergence) is not None:
         at = "at" if found.is_exact else "at or before"
         yield f"The node is marked as diverged {at} entry {found.index}."

@@ -67,11 +67,11 @@ async def with_different_tails(cluster, connect):
     return [*range(35)]
 
 
-def surveys(cluster, keys=NO_KEYS):
+def summaries(cluster, keys=NO_KEYS):
     found = []
     for node in cluster.nodes.values():
         with stopped_log(str(node.data_directory), keys, converts=True) as log:
-            found.append(log.survey)
+            found.append(log.summary)
     return found
 
 
@@ -106,7 +106,7 @@ async def test_nodes_that_were_killed_with_different_tails_are_converted(
     await cluster.start()
     assert "stop that node first" in await raft(*words, fails=True)
     acknowledged = await with_different_tails(cluster, connect)
-    logs = surveys(cluster, Keyring(tuple(keys.values())))
+    logs = summaries(cluster, Keyring(tuple(keys.values())))
     assert len({each.reached for each in logs}) == 3
     assert max(logs, key=lambda it: it.last_index) != max(logs, key=lambda it: it.reached)
     await raft(*words)
@@ -160,7 +160,7 @@ async def test_nodes_that_start_after_a_killed_conversion_lose_no_write(
             shutil.copytree(tmp_path / each.name, each)
         if not killed_at(number, lambda: typed(*CONVERT, *directories)):
             break
-        state = tuple((it.identity, it.hard_state, it.reached) for it in surveys(cluster))
+        state = tuple((it.identity, it.hard_state, it.reached) for it in summaries(cluster))
         if state in seen:
             continue
         seen.add(state)

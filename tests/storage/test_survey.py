@@ -38,10 +38,10 @@ from raft.storage.directory.data_directory import (
 from raft.storage.directory.divergence import DIVERGED_NAME, Divergence, write_divergence
 from raft.storage.directory.survivor import PendingRecovery, decode_pending, encode_pending
 from raft.storage.files import RealFiles, read_all, replace_file
+from raft.storage.repair import disaster as room
 from raft.storage.repair import execution as repair
 from raft.storage.repair import plan as repair_plan
-from raft.storage.repair import survey as room
-from raft.storage.repair.survey import RecoveryPlan, Survey, plan, surveyed
+from raft.storage.repair.disaster import DirectorySummary, RecoveryPlan, inspect_locked, plan
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import LogRecovery
 from tests.simulators.disk import SimulatedDisk
@@ -86,8 +86,8 @@ def identity_on(disk: Any) -> DirectoryIdentity:
     return decode_identity(read_all(disk, fd, 1 << 16, 0), "identity")
 
 
-def state(disk: Any) -> Survey:
-    return surveyed(DIRECTORY, identity_on(disk), disk)
+def state(disk: Any) -> DirectorySummary:
+    return inspect_locked(DIRECTORY, identity_on(disk), disk)
 
 
 def intended(disk: SimulatedDisk) -> RecoveryPlan:
@@ -97,10 +97,10 @@ def intended(disk: SimulatedDisk) -> RecoveryPlan:
 def check_new(disk: SimulatedDisk, made: RecoveryPlan) -> None:
     found = state(disk)
     assert found.identity.cluster_id == made.note.cluster_id
-    assert found.identity.incarnation == made.survey.identity.incarnation
+    assert found.identity.incarnation == made.summary.identity.incarnation
     assert found.recoveries == (made.note,)
     assert found.configuration == made.configuration
-    assert (found.last_index, found.last_term) == (made.survey.last_index + 2, made.term)
+    assert (found.last_index, found.last_term) == (made.summary.last_index + 2, made.term)
     assert found.hard_state == HardState(made.term)
 
 
@@ -220,20 +220,20 @@ def test_who_opens_the_directory_finishes_what_was_begun(tmp_path: Path) -> None
     shutil.rmtree(path)
     (tmp_path / "a").mkdir(mode=0o700)
     fill(RealFiles(), path, evolve(identity_of("a"), incarnation=identity.incarnation), 5)
-    made = plan(room.survey(path))
-    renamed = encode_identity(evolve(made.survey.identity, cluster_id=made.note.cluster_id))
+    made = plan(room.inspect_directory(path))
+    renamed = encode_identity(evolve(made.summary.identity, cluster_id=made.note.cluster_id))
     number = int(identity.incarnation, 16)
     survivor.begin(RealFiles(), path, PendingRecovery(number, made.term, 6, renamed, made.records))
-    assert room.survey(path).is_pending
+    assert room.inspect_directory(path).is_pending
     with pytest.raises(BadConfiguration, match="start the node"):
-        plan(room.survey(path))
+        plan(room.inspect_directory(path))
     # The members in its file are those of before, and so is the id that comes from them.
     opened = DataDirectory.open(path, "a", "c")
     assert opened.identity.cluster_id == made.note.cluster_id
     with pytest.raises(BadConfiguration, match="belongs to cluster"):
         opened.set_cluster_id("c")
     opened.release()
-    found = room.survey(path)
+    found = room.inspect_directory(path)
     assert (found.last_index, found.is_pending) == (7, False)
     with pytest.raises(BadConfiguration, match="belongs to cluster"):
         DataDirectory.open(path, "a", "d")
@@ -310,11 +310,11 @@ def three(tmp_path: Path) -> dict[str, str]:
 
 def test_a_worse_survivor_is_refused(three: dict[str, str]) -> None:
     """E2: by the last term, then by the last index; and a majority needs no rescue."""
-    a, b, c = (room.survey(path) for path in three.values())
+    a, b, c = (room.inspect_directory(path) for path in three.values())
     with pytest.raises(BadConfiguration, match=r"/b with entry 6 of term 2"):
         plan(a, [b], force=True)
-    assert plan(b, [a, c], force=True).survey == b
-    assert plan(a, [c], force=True).survey == a
+    assert plan(b, [a, c], force=True).summary == b
+    assert plan(a, [c], force=True).summary == a
     with pytest.raises(BadConfiguration, match="a, c are a majority"):
         plan(a, [c])
     with pytest.raises(BadConfiguration, match="both belong to node b"):
@@ -344,7 +344,7 @@ def test_who_has_diverged_is_no_survivor(
     """sc-SM4: it would not serve, and what it holds is wrong; a survey says so."""
     write_divergence(RealFiles(), three["b"], Divergence(5, True, 6, "0" * 16, "1" * 16, ("a",)))
     with pytest.raises(BadConfiguration, match="diverged, since entry 5"):
-        plan(room.survey(three["b"]), force=True)
+        plan(room.inspect_directory(three["b"]), force=True)
     assert main.run(("recover", "--survey", *three.values())) == 0
     assert "diverged since entry 5, so it does not serve" in capsys.readouterr().out
     assert main.run(("recover", "--survey", "--json", *three.values())) == 0
@@ -372,7 +372,7 @@ def test_the_command_surveys_asks_and_recovers(
     assert "Nothing was done." in told
     assert main.run(("recover", three["b"])) == 1
     assert "--yes" in capsys.readouterr().err
-    assert room.survey(three["b"]).last_index == 6
+    assert room.inspect_directory(three["b"]).last_index == 6
     assert main.run(("recover", three["b"], "--yes")) == 0
     assert "b is now the only member of cluster c+" in capsys.readouterr().out
     assert main.run(("recover", "--survey", "--json", three["b"])) == 0
@@ -384,13 +384,13 @@ def test_the_command_surveys_asks_and_recovers(
 
 
 def test_a_directory_that_changed_since_is_left_alone(three: dict[str, str]) -> None:
-    made = plan(room.survey(three["b"]))
-    room.recover(plan(room.survey(three["b"])))
+    made = plan(room.inspect_directory(three["b"]))
+    room.recover(plan(room.inspect_directory(three["b"])))
     with pytest.raises(BadConfiguration, match="has changed"):
         room.recover(made)
 
 
-def test_a_survey_of_a_damaged_directory_tells_which_entries_are_good(
+def test_a_summary_of_a_damaged_directory_tells_which_entries_are_good(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """sc-F28: on both sides of the damage, how far the log went, and what would help."""
@@ -496,13 +496,16 @@ def test_a_survey_tells_what_a_repaired_log_lacks(
 
 def test_survivors_of_whom_nobody_can_be_elected_are_no_majority(three: dict[str, str]) -> None:
     """D1, sc-F28: they were said to elect a leader without any loss, which they never did."""
-    a, b = room.survey(three["a"]), evolve(room.survey(three["b"]), last_index=5)
+    a, b = (
+        room.inspect_directory(three["a"]),
+        evolve(room.inspect_directory(three["b"]), last_index=5),
+    )
     with pytest.raises(BadConfiguration, match="are a majority"):
         plan(a, [b])
     # The one that is whole has all that the other one lost.
     with pytest.raises(BadConfiguration, match="are a majority"):
         plan(a, [evolve(b, last_index=3, lost=(2, 5))])
-    assert plan(a, [evolve(b, last_index=3, lost=(2, 6))]).survey == a
+    assert plan(a, [evolve(b, last_index=3, lost=(2, 6))]).summary == a
     assert plan(evolve(a, lost=(2, 7)), [evolve(b, last_index=3, lost=(2, 7))])
     # Two would elect the third, which stands for no election.
     b = evolve(b, last_index=3, lost=(2, 4))
@@ -514,13 +517,13 @@ def test_survivors_of_whom_nobody_can_be_elected_are_no_majority(three: dict[str
 
 
 def test_a_wiped_directory_does_not_count_towards_a_majority(three: dict[str, str]) -> None:
-    a, c = room.survey(three["a"]), room.survey(three["c"])
-    assert plan(a, [evolve(c, identity=evolve(c.identity, incarnation="f" * 16))]).survey == a
+    a, c = room.inspect_directory(three["a"]), room.inspect_directory(three["c"])
+    assert plan(a, [evolve(c, identity=evolve(c.identity, incarnation="f" * 16))]).summary == a
 
 
 def test_a_diverged_survivor_does_not_count_towards_a_majority(three: dict[str, str]) -> None:
-    a, c = room.survey(three["a"]), room.survey(three["c"])
-    assert plan(a, [evolve(c, divergence=object())]).survey == a
+    a, c = room.inspect_directory(three["a"]), room.inspect_directory(three["c"])
+    assert plan(a, [evolve(c, divergence=object())]).summary == a
 
 
 @pytest.mark.parametrize("rotten", [repair.REPAIR_NAME, DIVERGED_NAME, survivor.PENDING_NAME])

@@ -45,8 +45,14 @@ from raft.security.keys import Keyring, key_id
 from raft.storage.directory.data_directory import IDENTITY_NAME, DataDirectory
 from raft.storage.directory.restart_snapshot import RestartSnapshotFile
 from raft.storage.files import failure
+from raft.storage.repair.disaster import (
+    READ_BYTES,
+    DirectorySummary,
+    claimed,
+    inspect_locked,
+    would_elect,
+)
 from raft.storage.repair.inspection import StoppedLog, stopped_log
-from raft.storage.repair.survey import READ_BYTES, Survey, claimed, surveyed, would_elect
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.writer import LogWriter, MarkSave
@@ -69,9 +75,9 @@ class Converted:
     """
 
     replica: Replica
-    source: Survey
+    source: DirectorySummary
     unverified_count: int
-    directories: list[tuple[Survey, Keyring]]
+    directories: list[tuple[DirectorySummary, Keyring]]
 
 
 def replay(
@@ -86,13 +92,13 @@ def replay(
     """
     with ExitStack() as stack:
         logs = [stack.enter_context(stopped_log(path, keys, converts=True)) for path in paths]
-        if not any(each.survey.identity.is_converting or _is_former(each) for each in logs):
+        if not any(each.summary.identity.is_converting or _is_former(each) for each in logs):
             return None
-        surveys, log = [each.survey for each in logs], _most_recent(logs)
-        term = 1 + max(max(each.hard_state.current_term, each.last_term) for each in surveys)
+        summaries, log = [each.summary for each in logs], _most_recent(logs)
+        term = 1 + max(max(each.hard_state.current_term, each.last_term) for each in summaries)
         with _running_class():
             former = FormerReplica(make()) if _is_former(log) else None
-            recorded = {each.survey.path: each.saved_digest for each in logs}
+            recorded = {each.summary.path: each.saved_digest for each in logs}
             replica, verified_index = _replayed(former or _empty_replica(), log, recorded)
             index, error = former.engine.last_exception if former else (0, None)
             if error is not None and index > verified_index and not allows_exceptions:
@@ -100,12 +106,12 @@ def replay(
                     f"entry {index} raises {type(error).__name__}, {where(error)}, and no node has "
                     "recorded its result; if it raised there too, add --allow-exceptions"
                 )
-            replica = _finished(replica, term, max(each.last_index for each in surveys))
-        first = max(verified_index, log.survey.snapshot_index) + 1
-        rest = log.records(first, log.survey.last_index + 1) if former else ()
+            replica = _finished(replica, term, max(each.last_index for each in summaries))
+        first = max(verified_index, log.summary.snapshot_index) + 1
+        rest = log.records(first, log.summary.last_index + 1) if former else ()
         unverified_count = sum(each.kind in _RUN_THE_CLASS for each in rest)
-        directories = [(each.survey, _writing_with(keys, each.key_id)) for each in logs]
-        return Converted(replica, log.survey, unverified_count, directories)
+        directories = [(each.summary, _writing_with(keys, each.key_id)) for each in logs]
+        return Converted(replica, log.summary, unverified_count, directories)
 
 
 @contextmanager
@@ -149,19 +155,19 @@ def _empty_replica() -> Replica:
 
 
 def _is_former(log: StoppedLog) -> bool:
-    index = log.survey.snapshot_index
+    index = log.summary.snapshot_index
     snapshot = log.snapshots.verify(index) if index else None
-    return is_former(snapshot, log.records(1, log.survey.last_index + 1))
+    return is_former(snapshot, log.records(1, log.summary.last_index + 1))
 
 
 def _most_recent(logs: Sequence[StoppedLog]) -> StoppedLog:
     """Return the log of the node that these nodes would elect."""
-    surveys = [each.survey for each in logs]
-    if len({each.identity.cluster_id for each in surveys}) > 1:
+    summaries = [each.summary for each in logs]
+    if len({each.identity.cluster_id for each in summaries}) > 1:
         raise BadConfiguration("these directories belong to different clusters")
-    if len({each.identity.server_id for each in surveys}) < len(surveys):
+    if len({each.identity.server_id for each in summaries}) < len(summaries):
         raise BadConfiguration("two of these directories belong to one node; name each node once")
-    for each in surveys:
+    for each in summaries:
         if each.is_pending:
             raise BadConfiguration(
                 f"{each.path}: a recovery was begun; start that node once, with its release"
@@ -171,9 +177,9 @@ def _most_recent(logs: Sequence[StoppedLog]) -> StoppedLog:
                 f"{each.path}: the state of this node has diverged; leave it out, and let it join "
                 "again afterwards"
             )
-    best = max(logs, key=lambda each: each.survey.reached)
-    if not would_elect(best.survey, surveys):
-        voters = ", ".join(sorted(best.survey.configuration.voters))
+    best = max(logs, key=lambda each: each.summary.reached)
+    if not would_elect(best.summary, summaries):
+        voters = ", ".join(sorted(best.summary.configuration.voters))
         raise BadConfiguration(
             f"these directories are no majority of the voters {voters}, so they may lack "
             "acknowledged writes; name those of all nodes. If the other nodes are converted "
@@ -187,7 +193,7 @@ def _replayed(
     replica: Replica, log: StoppedLog, recorded: Mapping[str, SavedDigest | None]
 ) -> tuple[Replica, int]:
     """Return the state after the whole log, and the last entry at which it is verified, or 0."""
-    first, last, verified_index = log.survey.snapshot_index, log.survey.last_index, 0
+    first, last, verified_index = log.summary.snapshot_index, log.summary.last_index, 0
     if first:
         replica.restore(*log.snapshots.open(first))
     stops = {each.last_index for each in recorded.values() if each} | {last}
@@ -268,10 +274,10 @@ class _Target:
     was_converting: bool
 
     @classmethod
-    def open(cls, before: Survey, keys: Keyring, stack: ExitStack) -> _Target:
+    def open(cls, before: DirectorySummary, keys: Keyring, stack: ExitStack) -> _Target:
         directory = stack.enter_context(claimed(before.path, keys, converts=True))
         files, path = directory.files, directory.path
-        if surveyed(path, directory.identity, files) != before:
+        if inspect_locked(path, directory.identity, files) != before:
             raise BadConfiguration(f"{path} has changed meanwhile; convert again")
         owner = int(directory.identity.incarnation, 16)
         writer = stack.enter_context(

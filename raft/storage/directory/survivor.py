@@ -1,6 +1,6 @@
 r"""The crash-safe conversion of a surviving node into the sole member of a recovered cluster.
 
-After a majority is permanently lost, `raft.storage.repair.survey` plans the recovery. It changes
+After a majority is permanently lost, `raft.storage.repair.disaster` plans the recovery. It changes
 both the log and the identity of the survivor's data directory, and a crash could occur between the
 two. So both changes are first written atomically to one file. From then on the directory belongs to
 the new cluster, and the next process that opens it completes the remaining steps. Each step is

@@ -73,7 +73,7 @@ def check_directory(case, home):
         return
     meta, content = case["switched"]
     with stopped_log(path) as log:
-        found = state_of(*log.snapshots.open(log.survey.last_index))
+        found = state_of(*log.snapshots.open(log.summary.last_index))
     assert found == state_of(decode_meta(meta), [content])
 
 

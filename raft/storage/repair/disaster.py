@@ -1,4 +1,4 @@
-"""Disaster recovery: surveying the directories of stopped nodes, and recovering from a survivor.
+"""Disaster recovery: inspecting the directories of stopped nodes, and recovering from a survivor.
 
 When a majority of a cluster's voters is permanently lost, no node can know what was committed. The
 best option is to continue with the survivor that has the most up-to-date log, as a one-node cluster
@@ -54,7 +54,7 @@ def first_id(cluster_id: str) -> str:
 
 
 @frozen
-class Survey:
+class DirectorySummary:
     """A summary of the content of one data directory.
 
     Attributes:
@@ -108,13 +108,13 @@ class RecoveryPlan:
     """The steps of a recovery, and the state of the directory for which they were planned.
 
     Attributes:
-        survey: the survey of the survivor's directory.
+        summary: the summary of the survivor's directory.
         configuration: the new membership, which is the survivor alone.
         note: the payload of the entry that records the recovery in the log.
         term: the term of the new entries.
     """
 
-    survey: Survey
+    summary: DirectorySummary
     configuration: Configuration
     note: RecoveryNote
     term: int
@@ -122,7 +122,7 @@ class RecoveryPlan:
     @property
     def records(self) -> bytes:
         """The encoded entries to append: the recovery entry, then the new configuration."""
-        start, time_us = self.survey.last_index + 1, self.survey.time_us
+        start, time_us = self.summary.last_index + 1, self.summary.time_us
         return encode(
             start, self.term, time_us, Kind.RECOVERY, encode_recovery(self.note)
         ) + encode(
@@ -134,7 +134,7 @@ class RecoveryPlan:
         )
 
 
-def survey(path: str, keys: Keyring = NO_KEYS) -> Survey:
+def inspect_directory(path: str, keys: Keyring = NO_KEYS) -> DirectorySummary:
     """Summarize the data directory `path`, changing nothing in it but the lock file.
 
     Raises:
@@ -143,7 +143,7 @@ def survey(path: str, keys: Keyring = NO_KEYS) -> Survey:
         StorageDamaged: its content cannot be read.
     """
     with claimed(path, keys) as directory:
-        return surveyed(directory.path, directory.identity, directory.files)
+        return inspect_locked(directory.path, directory.identity, directory.files)
 
 
 @contextmanager
@@ -163,8 +163,8 @@ def claimed(
         directory.release()
 
 
-def surveyed(path: str, identity: DirectoryIdentity, files: Files) -> Survey:
-    """Return the `Survey` of a data directory that the caller has already locked."""
+def inspect_locked(path: str, identity: DirectoryIdentity, files: Files) -> DirectorySummary:
+    """Return the `DirectorySummary` of a data directory that the caller has already locked."""
     reading = ReadOnlyFiles(files)
     if not any(name.endswith(".wal") for name in reading.names(path)):
         raise BadConfiguration(f"{path} has no log: there is nothing to recover in it")
@@ -181,7 +181,7 @@ def surveyed(path: str, identity: DirectoryIdentity, files: Files) -> Survey:
     finally:
         log.stop()
     return evolve(
-        _survey_of(path, identity, found),
+        _summary_of(path, identity, found),
         recoveries=recoveries,
         is_pending=survivor.is_pending(files, path),
         divergence=read_divergence(files, path),
@@ -189,7 +189,7 @@ def surveyed(path: str, identity: DirectoryIdentity, files: Files) -> Survey:
     )
 
 
-def _survey_of(path: str, identity: DirectoryIdentity, found: Recovered) -> Survey:
+def _summary_of(path: str, identity: DirectoryIdentity, found: Recovered) -> DirectorySummary:
     snapshot = found.snapshot
     last_index, last_term = found.first_index - 1, found.prev_term
     if found.runs:
@@ -200,7 +200,7 @@ def _survey_of(path: str, identity: DirectoryIdentity, found: Recovered) -> Surv
         configuration_index = snapshot.configuration_index
     if found.configurations and found.configurations[-1][0] > configuration_index:
         configuration_index, configuration = found.configurations[-1]
-    return Survey(
+    return DirectorySummary(
         path,
         identity,
         found.hard_state,
@@ -226,8 +226,8 @@ def _recoveries(log: WriteAheadLog, found: Recovered) -> Iterator[RecoveryNote]:
 
 
 def plan(
-    chosen: Survey,
-    others: Sequence[Survey] = (),
+    chosen: DirectorySummary,
+    others: Sequence[DirectorySummary] = (),
     *,
     peer_address: str = "",
     client_address: str = "",
@@ -284,7 +284,7 @@ def plan(
     return RecoveryPlan(chosen, Configuration((member,)), note, term)
 
 
-def would_elect(chosen: Survey, survivors: Sequence[Survey]) -> bool:
+def would_elect(chosen: DirectorySummary, survivors: Sequence[DirectorySummary]) -> bool:
     """Return whether the survivors could elect a leader if they were simply started.
 
     A node that lost part of its log does not campaign, and votes only for logs that have that part.
@@ -304,7 +304,7 @@ def would_elect(chosen: Survey, survivors: Sequence[Survey]) -> bool:
     return bool(whole) and chosen.configuration.majority(voters)
 
 
-def _check_chosen(chosen: Survey) -> None:
+def _check_chosen(chosen: DirectorySummary) -> None:
     path = chosen.path
     if chosen.is_pending:
         raise BadConfiguration(f"{path}: a recovery was begun; start the node to finish it")
@@ -318,7 +318,7 @@ def _check_chosen(chosen: Survey) -> None:
         raise BadConfiguration(f"{path} records no members: its node belongs to no cluster yet")
 
 
-def _check_other(chosen: Survey, other: Survey) -> None:
+def _check_other(chosen: DirectorySummary, other: DirectorySummary) -> None:
     mine, theirs = chosen.identity, other.identity
     if first_id(theirs.cluster_id) != first_id(mine.cluster_id):
         raise BadConfiguration(
@@ -355,16 +355,16 @@ def recover(intended: RecoveryPlan, keys: Keyring = NO_KEYS) -> None:
     any remaining steps.
 
     Raises:
-        BadConfiguration: the directory has changed since it was surveyed, or its node is running.
+        BadConfiguration: the directory has changed since it was inspected, or its node is running.
         StorageDamaged, StorageFailed, StorageFull: the files could not be read or written.
     """
-    with claimed(intended.survey.path) as directory:
+    with claimed(intended.summary.path) as directory:
         carry_out(intended, directory.path, directory.identity, RealFiles(keys))
 
 
 def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, files: Files) -> None:
     """Carry out the recovery `intended` in a data directory that the caller has locked."""
-    if surveyed(path, identity, files) != intended.survey:
+    if inspect_locked(path, identity, files) != intended.summary:
         raise BadConfiguration(
             f"{path} has changed since the recovery was planned; run the recovery again"
         )
@@ -372,7 +372,7 @@ def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, fi
     pending = PendingRecovery(
         int(identity.incarnation, 16),
         intended.term,
-        intended.survey.last_index + 1,
+        intended.summary.last_index + 1,
         encode_identity(renamed),
         intended.records,
     )
@@ -398,9 +398,9 @@ class Wreck:
 
 
 def wreck(path: str, error: StorageDamaged, keys: Keyring = NO_KEYS) -> Wreck:
-    """Inspect a data directory whose survey failed with `error`, changing nothing in it.
+    """Inspect a data directory whose summary failed with `error`, changing nothing in it.
 
-    Raises what `survey` raises if the directory cannot be inspected at all.
+    Raises what `inspect_directory` raises if the directory cannot be inspected at all.
     """
     files = RealFiles(keys)
     with claimed(path) as directory:
@@ -428,13 +428,13 @@ def _startable(path: str, files: Files, error: StorageDamaged) -> Repair | None:
 
 def look(
     paths: Sequence[str], keys: Keyring = NO_KEYS
-) -> Iterator[tuple[str, Survey | Wreck | RaftError]]:
-    """Yield each path with its `Survey`, its `Wreck` if it is damaged, or else the error."""
+) -> Iterator[tuple[str, DirectorySummary | Wreck | RaftError]]:
+    """Yield each path with its `DirectorySummary`, its `Wreck` if it is damaged, or else the error."""
     for path in paths:
-        found: Survey | Wreck | RaftError
+        found: DirectorySummary | Wreck | RaftError
         try:
             try:
-                found = survey(path, keys)
+                found = inspect_directory(path, keys)
             except StorageDamaged as error:
                 found = wreck(path, error, keys)
         except RaftError as error:
