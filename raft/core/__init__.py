@@ -35,7 +35,7 @@ The modules follow the chapters of Ongaro's dissertation:
 - `failover`: replacing a crashed leader without waiting for a timeout.
 - `keepalives`: the messages that a server sends while it is busy in its state machine.
 - `ordinary`: the fast path for events in the steady state.
-- `membership`: configuration changes (4). `founding`: elections during the bootstrap.
+- `membership`: configuration changes (4). `bootstrap`: elections of a new cluster.
 - `snapshots`: compaction and InstallSnapshot (5.1). `configuration`: majorities (4.3).
 - `log`, `progress`, `roles`: the data structures. `messages`, `events`, `outputs`: the values that
   go in and out.

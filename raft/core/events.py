@@ -89,18 +89,18 @@ class Standing(Enum):
 
 
 @value
-class Founding:
+class SetStanding:
     """Sets what this server may do while its log has no entry from a leader [RULES M8, M9].
 
     For `wait_seconds` from this step on, the server waits for the other initial members to object
-    to the bootstrap, and neither campaigns nor votes. `founders` are the servers that were
+    to the bootstrap, and neither campaigns nor votes. `initiators` are the servers that were
     explicitly asked to bootstrap a cluster. Unlike other bootstrapping servers, they can get the
-    votes of servers that know no members. See `raft.core.founding`.
+    votes of servers that know no members. See `raft.core.bootstrap`.
     """
 
     standing: Standing = Standing.FREE
     wait_seconds: float = 0.0
-    founders: frozenset[str] = frozenset()
+    initiators: frozenset[str] = frozenset()
 
 
 @value
@@ -239,7 +239,7 @@ Event = (
     | CancelReads
     | TransferLeadership
     | Excluded
-    | Founding
+    | SetStanding
     | Bootstrap
     | ChangeConfiguration
     | PinIncarnations

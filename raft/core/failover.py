@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raft.core import elections, founding, priorities
+from raft.core import bootstrap, elections, priorities
 from raft.core.messages import PreVote
 from raft.core.roles import PreCandidate
 
@@ -92,7 +92,7 @@ def _plan_turn(server: Server, after: str, is_last: bool = False) -> None:
         key=lambda id: (priorities.order_key(server, id), id < after, id),
     )
     timeout = server.options.election_timeout_seconds
-    begin = max(server.now, founding.waits_until(server))
+    begin = max(server.now, bootstrap.waits_until(server))
     if server.options.clock_drift_bound:
         begin = max(begin, server.heard_at + timeout)
     rank = order.index(server.id) + (len(order) if is_last else 0)

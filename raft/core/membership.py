@@ -46,7 +46,7 @@ from attrs import evolve
 from raft.core import replication, transfer
 from raft.core.configuration import Configuration, Member
 from raft.core.outputs import Accepted, ChangeAbandoned, Refusal, Rejected
-from raft.core.progress import Pace, Progress
+from raft.core.progress import Progress, ReplicationState
 from raft.core.roles import CatchUp, Leader
 
 if TYPE_CHECKING:
@@ -179,7 +179,7 @@ def _silent(server: Server, leader: Leader, voters: set[str]) -> set[str]:
         for peer, progress in known.items()
         if not progress.has_answered
         or progress.heard_at < since
-        or progress.pace is Pace.QUARANTINED
+        or progress.state is ReplicationState.QUARANTINED
     }
 
 
@@ -265,7 +265,7 @@ def _track_rounds(server: Server, catching_up: CatchUp, progress: Progress) -> N
     if progress.match_index > catching_up.match_index:
         catching_up.match_index, catching_up.moved_at = progress.match_index, now
     has_all = progress.match_index >= catching_up.round_end
-    if has_all or progress.pace is Pace.SNAPSHOT:
+    if has_all or progress.state is ReplicationState.SNAPSHOT:
         catching_up.moved_at = max(catching_up.moved_at, progress.heard_at)
     is_short = now - catching_up.round_started < server.options.election_timeout_seconds
     if has_all:

@@ -10,7 +10,7 @@ from typing import Final
 from attrs import Factory, define
 
 
-class Pace(Enum):
+class ReplicationState(Enum):
     """How the leader sends to a follower.
 
     PROBE: one message in flight, until a point is found at which the logs match. REPLICATE: a
@@ -26,10 +26,10 @@ class Pace(Enum):
 
 
 # Every message needs these, and CPython 3.11 is slow to look up a member in its enum.
-PROBE: Final = Pace.PROBE
-REPLICATE: Final = Pace.REPLICATE
-SNAPSHOT: Final = Pace.SNAPSHOT
-QUARANTINED: Final = Pace.QUARANTINED
+PROBE: Final = ReplicationState.PROBE
+REPLICATE: Final = ReplicationState.REPLICATE
+SNAPSHOT: Final = ReplicationState.SNAPSHOT
+QUARANTINED: Final = ReplicationState.QUARANTINED
 
 
 @define
@@ -42,7 +42,7 @@ class Progress:
     next_index: int
     heard_at: float
     match_index: int = 0
-    pace: Pace = PROBE
+    state: ReplicationState = PROBE
     paused: bool = False
     """In PROBE: whether the one allowed message is in flight."""
     acked_sequence: int = 0
@@ -63,9 +63,9 @@ class Progress:
 
     @property
     def inflight_count(self) -> int:
-        """How many messages with entries are unacknowledged in the `REPLICATE` pace.
+        """How many messages with entries are unacknowledged in the `REPLICATE` state.
 
-        It is 0 in any other pace. In particular a probe is not counted; `paused` tracks that.
+        It is 0 in any other state. In particular a probe is not counted; `paused` tracks that.
         """
         return len(self._inflight)
 
@@ -93,7 +93,7 @@ class Progress:
         message counts against the window.
         """
         self.append_sequence = sequence
-        if self.pace is PROBE:
+        if self.state is PROBE:
             self.paused = True
             return
         self.next_index = end
@@ -142,8 +142,8 @@ class Progress:
         self._change(QUARANTINED)
         self.match_index = 0
 
-    def _change(self, pace: Pace) -> None:
-        self.pace = pace
+    def _change(self, state: ReplicationState) -> None:
+        self.state = state
         self.paused = False
         self.inflight_bytes = 0
         self._inflight.clear()

@@ -32,7 +32,7 @@ from raft.core import membership, replication
 from raft.core.events import SnapshotSaved, SnapshotSent
 from raft.core.messages import InstallSnapshot, InstallSnapshotResult
 from raft.core.outputs import Compacted, RestoreSnapshot, StartSnapshot
-from raft.core.progress import Pace, Progress
+from raft.core.progress import Progress, ReplicationState
 from raft.core.roles import Leader
 from raft.errors import InvariantViolated
 
@@ -72,7 +72,7 @@ def sent(server: Server, event: SnapshotSent) -> None:
     if not isinstance(leader, Leader):
         return
     progress = leader.progress.get(event.peer)
-    if progress is not None and progress.pace is Pace.SNAPSHOT:
+    if progress is not None and progress.state is ReplicationState.SNAPSHOT:
         progress.probe(event.index + 1 if event.ok else progress.match_index + 1)
         progress.paused = not event.ok
         if not event.ok:
@@ -128,5 +128,8 @@ def receive_result(server: Server, sender: str, result: InstallSnapshotResult) -
         return
     leader, progress = found
     progress.matched(min(result.match_index, server.log.last_index), leader.sequence)
-    if progress.pace is Pace.SNAPSHOT and progress.match_index >= progress.snapshot_index:
+    if (
+        progress.state is ReplicationState.SNAPSHOT
+        and progress.match_index >= progress.snapshot_index
+    ):
         progress.replicate(progress.match_index)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from raft.core import elections
 from raft.core.messages import TimeoutNow
 from raft.core.outputs import Refusal, TransferEnded
-from raft.core.progress import Pace
+from raft.core.progress import ReplicationState
 from raft.core.roles import Leader, LeadershipTransfer
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def advance(server: Server) -> None:
     transfer = leader.transfer
     # The target stays a member: no configuration is appended during a transfer.
     progress = leader.progress[transfer.target]
-    if progress.pace is Pace.QUARANTINED or server.now >= transfer.deadline:
+    if progress.state is ReplicationState.QUARANTINED or server.now >= transfer.deadline:
         abandon(server)
     elif not transfer.sent and progress.match_index == server.log.last_index:
         transfer.sent = True

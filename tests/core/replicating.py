@@ -9,7 +9,7 @@ from raft.core.messages import (
 from raft.core.outputs import (
     Outputs,
 )
-from raft.core.progress import Pace
+from raft.core.progress import ReplicationState
 from raft.core.server import Server
 from tests.core.cluster import (
     ENTRY_BYTES,
@@ -61,5 +61,5 @@ def replicating(**keywords: object) -> Server:
     return server
 
 
-def pace(server: Server, peer: str = "b") -> Pace:
-    return server.state.progress[peer].pace
+def pace(server: Server, peer: str = "b") -> ReplicationState:
+    return server.state.progress[peer].state

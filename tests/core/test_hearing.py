@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raft.core.events import Founding, Read
+from raft.core.events import Read, SetStanding
 from raft.core.messages import AppendEntriesResult
 from tests.core.cluster import (
     HEARTBEAT,
@@ -43,7 +43,7 @@ def test_an_acknowledgement_names_the_newest_message_that_was_heard() -> None:
 def test_a_founder_that_hears_a_leader_waits_for_the_others_all_the_same() -> None:
     """M9: they may still object to it, whoever leads."""
     server = build("a", [1])
-    step(server, Founding(wait_seconds=10 * TIMEOUT))
+    step(server, SetStanding(wait_seconds=10 * TIMEOUT))
     for _ in range(3):
         hear(server, "b", append((1, 1)))
         assert server.election_deadline >= 11 * TIMEOUT

@@ -41,7 +41,7 @@ from raft.core.outputs import (
     Role,
     TransferEnded,
 )
-from raft.core.progress import Pace
+from raft.core.progress import ReplicationState
 from raft.core.server import Options, Server
 from tests.core.change_steps import answer, change, ready, settle
 from tests.core.cluster import (
@@ -505,7 +505,7 @@ def test_snapshots_that_fail_again_and_again_end_the_change() -> None:
     answer(server, "b")
     hear(server, "d", AppendEntriesResult(2, False, 2, server.state.sequence, 0))
     for _ in range(CATCH_UP_ROUNDS):
-        assert server.state.progress["d"].pace is Pace.SNAPSHOT
+        assert server.state.progress["d"].state is ReplicationState.SNAPSHOT
         wait(server, PATIENCE * 0.7, "d")
         answer(server, "d", 0)
         wait(server, PATIENCE * 0.7, "d")
@@ -579,7 +579,7 @@ def test_a_member_that_is_quarantined_is_no_part_of_a_live_majority() -> None:
     server = ready()
     elapse(server, HEARTBEAT)
     hear(server, "b", AppendEntriesResult(2, False, 2, server.state.sequence, 0))
-    assert server.state.progress["b"].pace is Pace.QUARANTINED
+    assert server.state.progress["b"].state is ReplicationState.QUARANTINED
     assert refused(change(server, "ab")) is Refusal.NO_LIVE_MAJORITY
 
 
@@ -1174,7 +1174,7 @@ def test_a_snapshot_moves_a_newcomer_on_and_a_failed_one_is_a_long_round(ok: boo
     members = (*server.configuration.members, Member("d"))
     server.step([ChangeConfiguration(1, members, force=True)], server.now)
     progress, catching_up = server.state.progress["d"], server.state.catching_up["d"]
-    progress.pace, progress.heard_at = Pace.SNAPSHOT, server.now + 0.01
+    progress.state, progress.heard_at = ReplicationState.SNAPSHOT, server.now + 0.01
     server.step([], progress.heard_at)
     assert catching_up.moved_at == progress.heard_at
     server.step([SnapshotSent("d", 1, ok)], server.now)

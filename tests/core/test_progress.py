@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raft.core.progress import Pace, Progress
+from raft.core.progress import Progress, ReplicationState
 
 
 def windowed() -> Progress:
@@ -51,7 +51,11 @@ def test_a_probe_begins_behind_the_match(wanted: int, found: int) -> None:
     progress = windowed()
     progress.paused = True
     progress.probe(wanted)
-    assert (progress.pace, progress.next_index, progress.paused) == (Pace.PROBE, found, False)
+    assert (progress.state, progress.next_index, progress.paused) == (
+        ReplicationState.PROBE,
+        found,
+        False,
+    )
     assert (progress.inflight_count, progress.inflight_bytes) == (0, 0)
 
 
@@ -62,7 +66,7 @@ def test_sending_ahead_begins_after_what_was_received_saved_or_not(
     """L7: what the follower has received needs not be sent again while it is being saved."""
     progress = windowed()
     progress.replicate(received)
-    assert (progress.pace, progress.next_index) == (Pace.REPLICATE, found)
+    assert (progress.state, progress.next_index) == (ReplicationState.REPLICATE, found)
 
 
 def test_one_message_is_in_flight_to_who_is_probed() -> None:
@@ -86,8 +90,8 @@ def test_nothing_is_counted_of_who_lost_its_entries() -> None:
     """L5: a follower whose disk went back matches nothing any more, and is sent nothing."""
     progress = windowed()
     progress.quarantine()
-    assert (progress.pace, progress.match_index, progress.inflight_count) == (
-        Pace.QUARANTINED,
+    assert (progress.state, progress.match_index, progress.inflight_count) == (
+        ReplicationState.QUARANTINED,
         0,
         0,
     )

@@ -18,7 +18,7 @@ from raft.core.messages import (
     TimeoutNow,
 )
 from raft.core.outputs import LogRepaired, Quarantined
-from raft.core.progress import Pace
+from raft.core.progress import ReplicationState
 from raft.core.server import Server
 from tests.core.cluster import (
     HEARTBEAT,
@@ -137,7 +137,7 @@ def test_a_leader_begins_anew_with_a_follower_that_says_so() -> None:
     refusal = no(server, beat.prev_log_index, 1, (1, 1), beat.sequence)
     outputs = hear(server, "b", evolve(refusal, repairing=True))
     assert not any(isinstance(change, Quarantined) for change in outputs.changes)
-    assert (server.match_index("b"), pace(server)) == (0, Pace.PROBE)
+    assert (server.match_index("b"), pace(server)) == (0, ReplicationState.PROBE)
     # What was sent before may have been answered by the log as it was.
     hear(server, "b", yes(server, 2, sequence=beat.sequence))
     assert server.match_index("b") == 0

@@ -30,7 +30,7 @@ from raft.core.outputs import (
     Send,
     StartSnapshot,
 )
-from raft.core.progress import Pace
+from raft.core.progress import ReplicationState
 from raft.errors import InvariantViolated
 from tests.core.cluster import (
     ENTRY_BYTES,
@@ -312,7 +312,7 @@ def test_a_late_rejection_moves_nothing(asked: int, late: bool) -> None:
     sequence = 1 if late else progress.match_sequence
     outputs = hear(server, "b", no(server, asked, 0, (0, 0), sequence))
     assert (progress.match_index, progress.next_index, outputs.changes) == (2, 3, ())
-    assert (progress.pace, outputs.send) == (Pace.REPLICATE, ())
+    assert (progress.state, outputs.send) == (ReplicationState.REPLICATE, ())
 
 
 def test_a_refusal_that_comes_twice_is_answered_once() -> None:
@@ -330,7 +330,7 @@ def test_a_refusal_ahead_of_the_match_leads_back_to_a_probe() -> None:
     for request in range(3):
         propose(server, request=request)
     (again,) = only(hear(server, "b", no(server, 4, 3, (3, 2))), AppendEntries, "b")
-    assert (pace(server), again.prev_log_index) == (Pace.PROBE, 3)
+    assert (pace(server), again.prev_log_index) == (ReplicationState.PROBE, 3)
 
 
 def test_replies_of_another_term_are_ignored() -> None:
@@ -390,7 +390,7 @@ def test_a_refused_message_of_an_earlier_term_is_only_a_sign_of_life() -> None:
     outputs = hear(server, "b", no(server, 3, 3, (1, 1), sequence=0))
     assert outputs.changes == ()
     assert (progress.acked_sequence, progress.next_index) == before
-    assert (progress.pace, progress.heard_at) == (Pace.REPLICATE, server.now)
+    assert (progress.state, progress.heard_at) == (ReplicationState.REPLICATE, server.now)
 
 
 # L6: finding where the logs part.
@@ -458,7 +458,7 @@ def test_a_new_leader_probes_with_one_message() -> None:
     assert (probe.prev_log_index, probe.prev_log_term, probe.entries.end) == (3, 1, 5)
     assert propose(server).send == ()
     outputs = hear(server, "b", yes(server, 3, 4, sequence=1))
-    assert pace(server) is Pace.REPLICATE
+    assert pace(server) is ReplicationState.REPLICATE
     assert only(outputs, AppendEntries, "b")[0].prev_log_index == 4
 
 
@@ -501,10 +501,10 @@ def test_a_lost_append_is_noticed_by_the_next_heartbeat() -> None:
     elapse(server, HEARTBEAT)
     outputs = hear(server, "b", yes(server, 2))
     (again,) = only(outputs, AppendEntries, "b")
-    assert (pace(server), again.entries.start) == (Pace.PROBE, 3)
+    assert (pace(server), again.entries.start) == (ReplicationState.PROBE, 3)
     elapse(server, HEARTBEAT)
     outputs = hear(server, "b", yes(server, 2))
-    assert (pace(server), spans(outputs)) == (Pace.PROBE, [(3, 4)])
+    assert (pace(server), spans(outputs)) == (ReplicationState.PROBE, [(3, 4)])
 
 
 @pytest.mark.parametrize(
@@ -518,7 +518,7 @@ def test_an_answer_that_tells_of_no_loss_keeps_the_window(later: int, received: 
     (sent,) = only(propose(server), AppendEntries, "b")
     elapse(server, HEARTBEAT)
     assert hear(server, "b", yes(server, 2, received, sent.sequence + later)).send == ()
-    assert pace(server) is Pace.REPLICATE
+    assert pace(server) is ReplicationState.REPLICATE
 
 
 def test_what_was_received_and_is_not_saved_is_not_sent_again() -> None:
@@ -547,7 +547,7 @@ def test_an_unreachable_follower_is_probed() -> None:
     propose(server)
     outputs = step(server, Unreachable("b"))
     (again,) = only(outputs, AppendEntries, "b")
-    assert (pace(server), again.entries.start) == (Pace.PROBE, 3)
+    assert (pace(server), again.entries.start) == (ReplicationState.PROBE, 3)
 
 
 def test_who_is_no_member_is_not_probed() -> None:
@@ -561,7 +561,7 @@ def test_an_unreachable_follower_that_has_all_needs_no_probe() -> None:
     step(server, Unreachable("b"))
     elapse(server, HEARTBEAT)
     assert hear(server, "b", yes(server, 2)).send == ()
-    assert pace(server) is Pace.REPLICATE
+    assert pace(server) is ReplicationState.REPLICATE
 
 
 def test_an_unreachable_follower_is_not_probed_in_a_circle() -> None:

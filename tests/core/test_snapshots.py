@@ -23,7 +23,7 @@ from raft.core.outputs import (
     Send,
     StartSnapshot,
 )
-from raft.core.progress import Pace
+from raft.core.progress import ReplicationState
 from raft.core.server import Server
 from raft.errors import InvariantViolated, LogLost
 from tests.core.cluster import (
@@ -279,7 +279,7 @@ def test_a_leader_sends_a_snapshot_where_its_log_begins_too_late() -> None:
     refusal = AppendEntriesResult(2, False, 4, server.state.sequence, 1, 1, 1)
     outputs = hear(server, "b", refusal)
     progress = server.state.progress["b"]
-    assert (progress.pace, progress.snapshot_index) == (Pace.SNAPSHOT, 6)
+    assert (progress.state, progress.snapshot_index) == (ReplicationState.SNAPSHOT, 6)
     assert outputs.start_snapshots == (StartSnapshot("b", server.state.sequence),)
     assert only(outputs, AppendEntries, "b") == []
 
@@ -287,7 +287,7 @@ def test_a_leader_sends_a_snapshot_where_its_log_begins_too_late() -> None:
 def sending() -> Server:
     server = compacted_leader()
     hear(server, "b", AppendEntriesResult(2, False, 4, server.state.sequence, 1, 1, 1))
-    assert server.state.progress["b"].pace is Pace.SNAPSHOT
+    assert server.state.progress["b"].state is ReplicationState.SNAPSHOT
     return server
 
 
@@ -332,14 +332,14 @@ def test_chunks_answered_are_contact_and_nothing_more() -> None:
         elapse(server, TIMEOUT / 2)
         hear(server, "b", InstallSnapshotResult(2, 6, 0))
     assert (server.role, server.match_index("b")) == (Role.LEADER, 0)
-    assert server.state.progress["b"].pace is Pace.SNAPSHOT
+    assert server.state.progress["b"].state is ReplicationState.SNAPSHOT
 
 
 def test_a_snapshot_whose_installation_was_not_heard_is_told_by_the_next_heartbeat() -> None:
     """L7: the follower acknowledges what the snapshot holds: the log goes on."""
     server = sending()
     hear(server, "b", success(server, 6))
-    assert server.state.progress["b"].pace is Pace.REPLICATE
+    assert server.state.progress["b"].state is ReplicationState.REPLICATE
 
 
 def test_a_refusal_that_comes_twice_begins_no_second_snapshot() -> None:
@@ -354,7 +354,10 @@ def test_an_unreachable_follower_keeps_its_snapshot() -> None:
     """L7: the shell ends its transfer itself; the core waits for that."""
     server = sending()
     outputs = step(server, Unreachable("b"))
-    assert (outputs.start_snapshots, server.state.progress["b"].pace) == ((), Pace.SNAPSHOT)
+    assert (outputs.start_snapshots, server.state.progress["b"].state) == (
+        (),
+        ReplicationState.SNAPSHOT,
+    )
 
 
 def test_a_server_that_does_not_lead_ends_no_transfer() -> None:
@@ -430,7 +433,7 @@ def test_the_end_of_a_transfer_that_nobody_waits_for_changes_nothing() -> None:
     for peer in "cz":
         assert step(server, SnapshotSent(peer, 3, True)).send == ()
     progress = server.state.progress["c"]
-    assert (progress.pace, progress.next_index) == (Pace.REPLICATE, before)
+    assert (progress.state, progress.next_index) == (ReplicationState.REPLICATE, before)
 
 
 def test_a_transfer_that_failed_begins_again_once_the_follower_is_heard() -> None:
@@ -438,7 +441,11 @@ def test_a_transfer_that_failed_begins_again_once_the_follower_is_heard() -> Non
     server = sending()
     step(server, SnapshotSent("b", 6, False))
     progress = server.state.progress["b"]
-    assert (progress.pace, progress.paused, progress.next_index) == (Pace.PROBE, True, 1)
+    assert (progress.state, progress.paused, progress.next_index) == (
+        ReplicationState.PROBE,
+        True,
+        1,
+    )
 
 
 def test_a_transfer_that_ended_well_lets_the_entries_follow_at_once() -> None:
@@ -454,7 +461,7 @@ def test_an_answer_to_an_older_offer_ends_no_transfer() -> None:
     server = sending()
     assert hear(server, "b", InstallSnapshotResult(2, 5, 9, done=True)).start_snapshots == ()
     progress = server.state.progress["b"]
-    assert (progress.pace, progress.match_index) == (Pace.SNAPSHOT, 5)
+    assert (progress.state, progress.match_index) == (ReplicationState.SNAPSHOT, 5)
 
 
 def test_the_same_answer_again_sends_nothing_again() -> None:

@@ -65,7 +65,7 @@ MODULES: dict[str, tuple[str, ...]] = {
         f"raft.core.{name}": CORE_TESTS
         for name in (
             *("replication", "elections", "log", "server", "membership", "reads"),
-            *("snapshots", "transfer", "progress", "configuration", "founding", "ordinary"),
+            *("snapshots", "transfer", "progress", "configuration", "bootstrap", "ordinary"),
         )
     },
     "raft.replica.sessions": SESSION_TESTS,

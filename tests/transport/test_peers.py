@@ -255,7 +255,7 @@ def test_first_members_of_two_clusters_are_told_how_their_files_differ(
 ) -> None:
     """M8: one address that is spelt differently makes another cluster."""
     handshake = evolve(HANDSHAKE, cluster_id="other", address="tcp:localhost:1")
-    assert why in str(rejection_reason(evolve(IDENTITY, founders=founders), handshake, "peer"))
+    assert why in str(rejection_reason(evolve(IDENTITY, first_members=founders), handshake, "peer"))
 
 
 def test_a_server_without_a_cluster_may_be_greeted() -> None:

@@ -8,7 +8,7 @@ data proves nothing, because that member may have been down when this node's ear
 pinned.
 
 If any node says that the cluster has already run without this directory, both the core
-(`raft.core.founding`) and the operator are informed. A node that knows no members helps to
+(`raft.core.bootstrap`) and the operator are informed. A node that knows no members helps to
 bootstrap only a cluster that was explicitly requested with `set_configuration`, because a cluster
 that is bootstrapped from a file has first members with that same file.
 """
@@ -22,8 +22,8 @@ from typing import Any, Final
 from attrs import Factory, define
 from twisted.logger import Logger
 
-from raft.core import founding
-from raft.core.events import Founding as Event
+from raft.core import bootstrap
+from raft.core.events import SetStanding as Event
 from raft.core.events import Standing
 from raft.core.server import Server
 from raft.node.context import NodeContext
@@ -33,7 +33,7 @@ _log = Logger()
 
 WARN_TIMEOUTS: Final = 6.0
 """After this many election timeouts, a node logs which first members it is waiting for."""
-MOST_FOUNDERS: Final = 64
+MOST_INITIATORS: Final = 64
 """The maximum number of remembered nodes that are bootstrapping a cluster on request."""
 
 
@@ -72,14 +72,14 @@ class BootstrapWatch:
     _warning: Any = None
     _awaited: set[str] = Factory(set)
     """First members that have not answered yet."""
-    _founders: set[str] = Factory(set)
+    _initiators: set[str] = Factory(set)
     """On a node that knows no members: the nodes that are bootstrapping a cluster on request."""
     _is_logged: bool = False
 
     @property
     def is_open(self) -> bool:
         """Whether this node's log has never held a leader's entry, so it may still bootstrap."""
-        return not founding.has_history(self.context.server)
+        return not bootstrap.has_history(self.context.server)
 
     @property
     def awaited(self) -> list[str]:
@@ -135,7 +135,7 @@ class BootstrapWatch:
             # The peer is new too, so it has no data that this node could have lost.
             self.answered(handshake.server_id)
         if not ours:
-            self._record_founder(handshake)
+            self._record_initiator(handshake)
         elif handshake.excluded_index:
             self.outlived(handshake.server_id)
         elif handshake.committed and self.standing is Standing.FREE:
@@ -147,12 +147,12 @@ class BootstrapWatch:
         if handshake.is_new:
             self.answered(handshake.server_id)
 
-    def _record_founder(self, handshake: Handshake) -> None:
-        id, known = handshake.server_id, len(self._founders)
-        self._founders.discard(id)
-        if is_ordered(handshake.cluster_id) and len(self._founders) < MOST_FOUNDERS:
-            self._founders.add(id)
-        if len(self._founders) != known:
+    def _record_initiator(self, handshake: Handshake) -> None:
+        id, known = handshake.server_id, len(self._initiators)
+        self._initiators.discard(id)
+        if is_ordered(handshake.cluster_id) and len(self._initiators) < MOST_INITIATORS:
+            self._initiators.add(id)
+        if len(self._initiators) != known:
             self._post_standing()
 
     def answered(self, peer: str) -> None:
@@ -188,4 +188,4 @@ class BootstrapWatch:
     def _post_standing(self) -> None:
         """Report to the core whether this node may bootstrap, and whether it must wait first."""
         left = math.inf if self._awaited else 0.0
-        self.context.turns.post(Event(self.standing, left, frozenset(self._founders)))
+        self.context.turns.post(Event(self.standing, left, frozenset(self._initiators)))

@@ -50,22 +50,22 @@ def check_peer_address(member: Member, client_addresses: Iterable[str]) -> None:
         )
 
 
-def check_first_members(members: tuple[Member, ...], founder: str) -> None:
-    """Check that `founder` can bootstrap a cluster of `members`.
+def check_first_members(members: tuple[Member, ...], initiator: str) -> None:
+    """Check that `initiator` can bootstrap a cluster of `members`.
 
     Raises:
-        BadConfiguration: as for `check_members`, or `founder` is not a voter among them.
+        BadConfiguration: as for `check_members`, or `initiator` is not a voter among them.
     """
     check_positions(members)
     check_members(members)
     ids = [member.id for member in members]
-    if founder not in ids:
+    if initiator not in ids:
         raise BadConfiguration(
-            f"the members must include {founder!r}, got {ids}; the node that bootstraps a cluster "
+            f"the members must include {initiator!r}, got {ids}; the node that bootstraps a cluster "
             "must be a member"
         )
-    if founder not in [member.id for member in members if member.voter]:
-        raise BadConfiguration(f"{founder!r} bootstraps the cluster, so it must be a voter")
+    if initiator not in [member.id for member in members if member.voter]:
+        raise BadConfiguration(f"{initiator!r} bootstraps the cluster, so it must be a voter")
 
 
 def tidied_members(members: tuple[Member, ...]) -> tuple[Member, ...]:

@@ -10,7 +10,7 @@ import os
 
 from twisted.logger import Logger
 
-from raft.core import founding
+from raft.core import bootstrap
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
 from raft.node.settings import BOOTSTRAP_SUFFIX, NodeSettings
@@ -61,7 +61,7 @@ class ClusterRecords:
     def update(self) -> None:
         """Write both records, if they are due. Until then, the bootstrap may be repeated."""
         context = self._context
-        if self._is_written or not founding.has_history(context.server):
+        if self._is_written or not bootstrap.has_history(context.server):
             return
         # After a crash, the record must not refuse a node whose entries had not reached the disk.
         if context.server.log.saved_index <= 1:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from raft.core.bootstrap import has_history
 from raft.core.events import Standing
-from raft.core.founding import has_history
 from raft.core.outputs import Refusal
 from raft.core.server import Server
 from raft.errors import (

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from attrs import define
 from twisted.logger import Logger
 
-from raft.core import founding
+from raft.core import bootstrap
 from raft.node.context import NodeContext
 
 _log = Logger()
@@ -34,7 +34,7 @@ class InheritedUpgrades:
         settings = self.context.settings
         if settings.inherits_upgrades:
             self.is_manual = bool(stored)
-            is_empty = not founding.has_history(self.context.server)
+            is_empty = not bootstrap.has_history(self.context.server)
             self._is_joining = is_empty and not settings.first_members
         elif stored:
             self.store("")

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 
 from attrs import define
 
-from raft.core import founding
+from raft.core import bootstrap
 from raft.node.context import NodeContext
 from raft.transport.handshake import Handshake
 
@@ -37,7 +37,7 @@ class NewCluster:
         """Decide at a start, from the `stored` marker file, and record the result for the next start."""
         starts = self.context.identity.start_history.names
         was_new = len(starts) > 1 and stored == self._marker(starts[1])
-        is_empty = not founding.has_history(self.context.server)
+        is_empty = not bootstrap.has_history(self.context.server)
         self.is_new = (was_new or is_empty) and not self._has_begun
         if self.is_new or stored:
             self.store(self._marker(starts[0]) if self.is_new else "")

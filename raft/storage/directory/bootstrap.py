@@ -16,7 +16,7 @@ import os
 import re
 from typing import Final
 
-from raft.core.founding import FOUNDING_TERM
+from raft.core.bootstrap import BOOTSTRAP_TERM
 from raft.errors import StorageDamaged
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.directory.marker_files import ADDRESSES, NEW_CLUSTER, STATE_MACHINE, UPGRADES
@@ -73,4 +73,4 @@ def _holds_only_bootstrap(files: Files, directory: str, incarnation: str) -> boo
     is_unheard = (
         segment_index.first == 1 and segment_index.next_index <= 2 and state.voted_for is None
     )
-    return is_unheard and state.current_term <= FOUNDING_TERM
+    return is_unheard and state.current_term <= BOOTSTRAP_TERM

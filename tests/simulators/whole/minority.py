@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import Factory, define
 
-from raft.core.founding import has_history
+from raft.core.bootstrap import has_history
 
 if TYPE_CHECKING:
     from tests.simulators.whole.host import Host
