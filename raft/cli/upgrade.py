@@ -52,7 +52,7 @@ def finalize(
 
 
 def _rehearsal_changes(cluster: Cluster) -> dict[str, int]:
-    """Return the counts of a member's rehearsal. The switch itself waits if there is no leader."""
+    """Return the counts of a member's dry run. The switch itself waits if there is no leader."""
     members: Any = []
     with suppress(RaftError), cluster.connect() as client:
         members = client.leader_status().get("members", [])

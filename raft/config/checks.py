@@ -1,4 +1,4 @@
-"""Validation across the keys of node.toml: errors, and warnings about doubtful settings."""
+"""Validation across the keys of node.toml: errors, and warnings about questionable settings."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ N8  A restored backup replaces the state at one log index, after all earlier ent
 N9  A restart snapshot shortens the replay at a start, and compacts nothing. A start uses it only if
     the log has its last entry, no later entry skips one that it covers, and the code that those
     entries run is unchanged.
-N10  An isolated child checks each snapshot of a hand-written state machine. A doubt keeps the log,
+N10  An isolated child checks each snapshot of a hand-written state machine. A failure keeps the log,
     within a bound. An impossible check changes nothing, and no check stops a server or a backup.
 """
 

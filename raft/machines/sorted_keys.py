@@ -172,7 +172,7 @@ class SortedKeys:
     A million keys take a few milliseconds to collect, and about a second to sort.
     """
 
-    __slots__ = ("_bytes", "_gone", "_known", "_noted", "_strs", "_values")
+    __slots__ = ("_bytes", "_gone", "_known", "_dirty", "_strs", "_values")
 
     def __init__(self, values: dict[Key, object]) -> None:
         self._values = values
@@ -184,13 +184,13 @@ class SortedKeys:
         # The number of the dict's keys that are known here: always the oldest ones.
         self._known = 0
         # The keys that have been collected, but not yet sorted into the blocks.
-        self._noted: list[Key] = []
-        # How often each key must still be removed from the blocks or from `_noted`.
+        self._dirty: list[Key] = []
+        # How often each key must still be removed from the blocks or from `_dirty`.
         self._gone: dict[Key, int] = {}
 
     @property
     def _is_settled(self) -> bool:
-        return not (self._noted or self._gone) and self._strs.is_sorted and self._bytes.is_sorted
+        return not (self._dirty or self._gone) and self._strs.is_sorted and self._bytes.is_sorted
 
     def discard(self, key: Key) -> None:
         """Remove `key` from the index. Call this just before deleting it from the dict."""
@@ -198,7 +198,7 @@ class SortedKeys:
             return
         if self._is_settled:
             self._known -= self._blocks_of(key).discard(key)
-        elif len(self._gone) + len(self._noted) > 2 * len(self._values) + UNSORTED_KEYS:
+        elif len(self._gone) + len(self._dirty) > 2 * len(self._values) + UNSORTED_KEYS:
             # There has been no query for a long time, and rebuilding is cheaper than catching up.
             self._begin()
         else:
@@ -225,13 +225,13 @@ class SortedKeys:
     def take_in(self, count: int) -> bool:
         """Sort about `count` more new keys into the index, and return whether it is complete."""
         self._collect()
-        noted, gone = self._noted, self._gone
-        place = Blocks.append if len(noted) > UNSORTED_KEYS else Blocks.add
-        for _ in range(min(count, len(noted))):
-            key = noted.pop()
+        dirty, gone = self._dirty, self._gone
+        place = Blocks.append if len(dirty) > UNSORTED_KEYS else Blocks.add
+        for _ in range(min(count, len(dirty))):
+            key = dirty.pop()
             if not gone or not self._take_gone(key):
                 place(self._blocks_of(key), key)
-        if noted:
+        if dirty:
             return False
         self._strs.sort(count)
         self._bytes.sort(count)
@@ -251,8 +251,8 @@ class SortedKeys:
 
     def drain(self, count: int) -> bool:
         """Free some keys of a discarded dict, and return whether any are left."""
-        del self._noted[-count:]
-        return self._strs.drain(count) or self._bytes.drain(count) or bool(self._noted)
+        del self._dirty[-count:]
+        return self._strs.drain(count) or self._bytes.drain(count) or bool(self._dirty)
 
     def _blocks_of(self, key: Key) -> Blocks[Key]:
         return self._strs if isinstance(key, str) else self._bytes
@@ -260,7 +260,7 @@ class SortedKeys:
     def _collect(self) -> None:
         fresh = len(self._values) - self._known
         if fresh > 0:
-            self._noted += islice(reversed(self._values), fresh)
+            self._dirty += islice(reversed(self._values), fresh)
             self._known = len(self._values)
 
     def _take_gone(self, key: Key) -> bool:

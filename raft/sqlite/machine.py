@@ -98,7 +98,7 @@ from raft.sqlite.files import whole_connection as _whole_connection
 from raft.sqlite.functions import ContextValues, Functions, LogAnswers
 from raft.sqlite.migrations import Migration, migration_of
 from raft.sqlite.parameters import Parameters, Statement
-from raft.sqlite.portability import doubtful_definitions
+from raft.sqlite.portability import unportable_definitions
 from raft.sqlite.products import Selected, refuse_product, source_of
 from raft.sqlite.queries import Queries, answer_to, statement_of
 from raft.sqlite.recent_functions import missing_function
@@ -886,7 +886,7 @@ class SQLiteDatabase:
         return StateMachineFailed(f"{self.engine} cannot open the database: {error}{remedy}")
 
     def _checking(
-        self, chunks: Iterator[bytes], doubtful: list[str]
+        self, chunks: Iterator[bytes], unportable: list[str]
     ) -> Iterator[Callable[[], None] | None]:
         """See `IBackupCheckingStateMachine`."""
         kind = type(self)
@@ -900,7 +900,7 @@ class SQLiteDatabase:
             for index in self._clear_notes(path):
                 yield partial(self._rebuild_received, path, index)
             with self._received(path) as backup:
-                doubtful += doubtful_definitions(backup.execute, self._own)
+                unportable += unportable_definitions(backup.execute, self._own)
         finally:
             remove_database(path)
 

@@ -19,7 +19,7 @@ _EXPRESSION: Final = -2
 """Stands for the number of a column in `PRAGMA index_xinfo`."""
 
 
-def doubtful_definitions(backup: Execute, present: Execute) -> Iterator[str]:
+def unportable_definitions(backup: Execute, present: Execute) -> Iterator[str]:
     """Yield "<kind> <name>" for each definition in `backup` that an older SQLite may not parse.
 
     Definitions that the current database, `present`, also has are skipped. Both arguments run

@@ -21,12 +21,12 @@ def missing_function(statements: Iterable[str], engines: Mapping[str, str]) -> s
     versions = {id: tuple(map(int, re.findall("[0-9]+", it))) for id, it in engines.items()}
     oldest = min(sorted(versions), key=versions.__getitem__)
     span = versions[oldest], max(versions.values())
-    doubtful = [name for name, first in FIRST_RELEASES.items() if span[0] < first <= span[1]]
-    for sql in dict.fromkeys(statements) if doubtful else ():
+    unportable = [name for name, first in FIRST_RELEASES.items() if span[0] < first <= span[1]]
+    for sql in dict.fromkeys(statements) if unportable else ():
         # Most statements need no tokens.
         lower = sql.lower()
-        if any(name in lower for name in doubtful) and (
-            used := called(list(tokens(sql))).intersection(doubtful)
+        if any(name in lower for name in unportable) and (
+            used := called(list(tokens(sql))).intersection(unportable)
         ):
             first = ".".join(map(str, FIRST_RELEASES[min(used)]))
             return (

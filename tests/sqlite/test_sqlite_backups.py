@@ -12,7 +12,7 @@ from raft.errors import BadBackup, CommandError, StateMachineFailed
 from raft.machines.sqlite import SQLiteDatabase
 from raft.sqlite.cli.load import _wrap
 from raft.sqlite.machine import MAKE_NOTES
-from raft.sqlite.portability import doubtful_definitions
+from raft.sqlite.portability import unportable_definitions
 from tests.node.deployment import Deployment
 
 TABLE = "CREATE TABLE t (a INTEGER PRIMARY KEY, b VARCHAR(9) DEFAULT 'as' REFERENCES t (a))"
@@ -105,7 +105,7 @@ def test_new_expressions_need_members_whose_sqlite_is_not_older(
 def test_only_plain_tables_and_indexes_are_known_to_every_sqlite(sql, is_doubtful):
     with closing(sqlite3.connect(":memory:")) as backup:
         backup.executescript(f"{TABLE}; {sql}")
-        found = list(doubtful_definitions(backup.execute, lambda *_: []))
+        found = list(unportable_definitions(backup.execute, lambda *_: []))
     assert [each.split()[1] for each in found] == ["x"] * is_doubtful
 
 

@@ -61,7 +61,7 @@ def schedule(state: Tables, name: str, at: float, every: int | None, operation: 
     timer has already run.
     """
     at = checked_dates(at, every)
-    rehearse(state, operation)
+    dry_run(state, operation)
     old = state.timers.get(checks.name(name))
     if every is None and state.finished.get(_run_key(name, at)):
         unschedule(state, name)
@@ -83,7 +83,7 @@ def cron(
     timer shows the error.
     """
     start = 0.0 if at is None else checked_dates(at, None)
-    rehearse(state, operation)
+    dry_run(state, operation)
     row = TimerRow(start, None, checks.value(state, operation), 0.0)
     row = replace(row, cron=checks.name(expression), zone=checks.name(zone))
     return _define(state, checks.name(name), row)
@@ -113,7 +113,7 @@ def checked_dates(at: object, every: object) -> float:
     return first
 
 
-def rehearse(state: Tables, operation: object) -> None:
+def dry_run(state: Tables, operation: object) -> None:
     """Run a timer's operation and undo it, so that a malformed one is refused in advance.
 
     Only refusals whose reason begins with `bad-` are raised. Others depend on the state, which may

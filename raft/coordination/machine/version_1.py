@@ -30,7 +30,7 @@ def take(state: Tables, lease: int, queue: str, place: bytes, seconds: float) ->
 def schedule(state: Tables, name: str, at: float, every: int | None, operation: object) -> int:
     """Schedule an operation, with the rules of version 1."""
     at = timers.checked_dates(at, every)
-    timers.rehearse(state, operation)
+    timers.dry_run(state, operation)
     row = state.timers.get(checks.name(name))
     if row is None or every is None or (row.at, row.every) != (at, every):
         row = TimerRow(at, every, b"", at)

@@ -586,7 +586,7 @@ class Converter:
         except (BadValue, RecursionError):
             raise
         except PLAIN_ERRORS as error:
-            raise self._misfit(error) from error
+            raise self._type_error(error) from error
         if self._has_post_init and self.encode(decoded) != content:
             # `check_stored` would take a key that the hook adds for a record's new field.
             if self.stores_dicts:
@@ -604,9 +604,9 @@ class Converter:
         except (BadValue, RecursionError):
             raise
         except PLAIN_ERRORS as error:
-            raise self._misfit(error) from error
+            raise self._type_error(error) from error
 
-    def _misfit(self, error: Exception) -> BadValue:
+    def _type_error(self, error: Exception) -> BadValue:
         """Return the `BadValue` to raise for any conversion error, without the value in its text.
 
         Nodes with wider types refuse the same value in another step, and must raise the same class.

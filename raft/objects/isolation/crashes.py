@@ -100,7 +100,7 @@ class CrashFiles:
 
 
 class FatalDryRuns:
-    """Counts the rehearsals of a migration during which the node's process has ended.
+    """Counts the dry runs of a migration during which the node's process has ended.
 
     The file must outlive only the process, and the node works without it.
 
@@ -120,7 +120,7 @@ class FatalDryRuns:
             self.count = count if release == self._release else 0
 
     def begin(self) -> None:
-        """Count a rehearsal in advance."""
+        """Count a dry run in advance."""
         self._is_running = True
         self._save(self.count + 1)
 

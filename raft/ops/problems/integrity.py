@@ -35,12 +35,12 @@ DISPUTED: Final = declare(
 @check
 def _differences(status: Status) -> Iterator[Problem]:
     if status.disputed:
-        yield _dispute(status)
+        yield _unresolved_divergence(status)
     elif status.snapshots_differ:
         yield _different_snapshots(status)
 
 
-def _dispute(status: Status) -> Problem:
+def _unresolved_divergence(status: Status) -> Problem:
     sides = " against ".join(names(side) for side in status.disputed)
     since = f"Since entry {status.disputed_index:,}: {sides}."
     restore = _keep_one_state(status)

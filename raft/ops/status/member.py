@@ -204,5 +204,5 @@ class MemberStatus(msgspec.Struct, kw_only=True):
 
     @property
     def is_gone(self) -> bool:
-        """Whether it is unreachable, or set aside."""
+        """Whether it is unreachable, or out of service after a divergence."""
         return self.state in GONE

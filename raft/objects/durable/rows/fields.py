@@ -167,7 +167,7 @@ class Field:
             check.packed(key)
             return content
         check.packed(self.key_converter.dump(key, how := Dumping(), None))
-        if not how.is_doubtful:
+        if not how.needs_check:
             return content
         try:
             found = self.key_of(content)

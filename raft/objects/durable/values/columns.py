@@ -85,10 +85,10 @@ def column_reader_for(
         return None
     slots, own = {each.name: each for each in converter.slots}, converter.spec().fields
     # `values()` fails for a row with a value that only a newer release knows, in whichever field.
-    doubtful = [it for it in converter.slots if _differs(own[it.stored_name], recorded, it)]
+    unverified = [it for it in converter.slots if _differs(own[it.stored_name], recorded, it)]
     # With these marks, a field has another value than the one under its name.
     marks = [ENUM_VALUES] * (converter.described.model is not None) + [EXTRAS] * recorded.extras
-    read = fields_reader_for(converter, [slots[name] for name in names], doubtful, marks)
+    read = fields_reader_for(converter, [slots[name] for name in names], unverified, marks)
     return lambda rows: read(b"".join([b"\xdc", len(rows).to_bytes(2), *rows]))
 
 

@@ -41,8 +41,8 @@ class Items(Converter):
             if issubclass(type(value), FormerValue) and not issubclass(type(value), tuple):
                 return plain_of_former(self, value, how)
             if not issubclass(type(value), self.classes):
-                raise self.misfit(value)
-            how.is_doubtful = True
+                raise self.type_error(value)
+            how.needs_check = True
         (item,) = self.items
         found: list[Any] = []
         try:
@@ -87,7 +87,7 @@ class Set(Items):
         """See `Converter`."""
         found = super().dump(value, how, None)
         # Items that differ, such as two datetimes in one zone, may come back as equal ones.
-        how.is_doubtful |= self.items[0].exact is None
+        how.needs_check |= self.items[0].exact is None
         with suppress(OverflowError, TypeError, ValueError):
             return tuple(sorted(found, key=pack))
         # The encoding of the whole value reports this error with its place.
@@ -130,8 +130,8 @@ class Fixed(Converter):
         """See `Converter`."""
         if type(value) is not tuple:
             if not isinstance(value, ARRAYS):
-                raise self.misfit(value)
-            how.is_doubtful = True
+                raise self.type_error(value)
+            how.needs_check = True
         self._check_length(value)
         olds = old if type(old) is list and len(old) == len(value) else None
         found: list[Any] = []
@@ -182,13 +182,13 @@ class Dict(Converter):
             if issubclass(type(value), FormerValue) and not issubclass(type(value), dict):
                 return plain_of_former(self, value, how)
             if not isinstance(value, Mapping):
-                raise self.misfit(value)
-            how.is_doubtful = True
+                raise self.type_error(value)
+            how.needs_check = True
         if self._factory is not None:
             self._check_factory(getattr(value, "default_factory", None), self._factory)
         (key, item), olds = self.items, old if type(old) is dict else {}
         # Keys that differ may come back as equal ones.
-        how.is_doubtful |= key.exact is None
+        how.needs_check |= key.exact is None
         try:
             if self.kind == "pairs":
                 pairs = value.items()

@@ -55,7 +55,7 @@ class FormerValue:
 
 def plain_of_former(converter: Converter, value: Any, how: Dumping) -> Any:
     """Do what `converter.dump` does for a `FormerValue`."""
-    how.is_doubtful = True
+    how.needs_check = True
     return value._raft_plain(converter)
 
 
@@ -144,7 +144,7 @@ class Dumping:
     """The options and findings of a conversion to plain values.
 
     Attributes:
-        is_doubtful: becomes true unless each part has exactly its annotated type, and a type that
+        needs_check: becomes true unless each part has exactly its annotated type, and a type that
             is known to come back equal. Only then may the check be left out.
         unknown: the stored fields that this code lacks, which records get back.
         is_argument: whether the value is an argument. The node will run its validators, and its
@@ -159,7 +159,7 @@ class Dumping:
         needs_marks: names a part that would come back changed without its marks, or is empty.
     """
 
-    is_doubtful = is_argument = is_job = is_json = has_any = has_carried = is_converted = False
+    needs_check = is_argument = is_job = is_json = has_any = has_carried = is_converted = False
     unknown: FieldKeeper | None = None
     has_marks = True
     input = INPUT
@@ -236,9 +236,9 @@ class Converter:
             return self.load(plain[VALUE], how)
         if how.is_lenient:
             return placeholder(plain)
-        raise self.misfit(plain)
+        raise self.type_error(plain)
 
-    def misfit(self, found: object) -> ValueTypeError:
+    def type_error(self, found: object) -> ValueTypeError:
         """Return the error for a value of another type."""
         name = "None" if found is None else type(found).__name__
         return ValueTypeError(
@@ -253,7 +253,7 @@ class Anything(Converter):
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Converter`."""
-        how.is_doubtful = how.has_any = True
+        how.needs_check = how.has_any = True
         return value
 
     def load(self, plain: Any, how: Loading) -> Any:

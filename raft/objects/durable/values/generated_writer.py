@@ -72,7 +72,7 @@ def _write(
 
 
 def _condition(source: FunctionSource, converter: Converter, name: str) -> str:
-    """Return the condition under which `_plain` is right, and nothing is doubtful."""
+    """Return the condition under which `_plain` is right, and nothing needs a check."""
     tests = [f"type({name}) is {source.constant(converter.classes[0])}"]
     if converter.classes[0] in (datetime, time):
         tests.append(f"({name}.tzinfo is {source.constant(UTC)} or {name}.tzinfo is None)")

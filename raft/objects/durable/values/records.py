@@ -86,7 +86,7 @@ class Record(Converter):
         self._stored_names: set[str] = set()
         self._present_names: dict[str, str] = {}
         self._other_names: dict[str, str] = {}
-        self._is_doubtful = False
+        self._needs_check = False
         self.allowed_attributes: set[str] | None = None
         if cls.__dictoffset__ and not self._is_dict:
             self.allowed_attributes = {*described.attributes, *cached_names(cls), *_BOOKKEEPING}
@@ -96,7 +96,7 @@ class Record(Converter):
         self.slots, self._stored_names = slots, {each.stored_name for each in slots}
         self._slot_tuples = [each[:] for each in slots]
         self.is_mutable |= any(each.converter.is_mutable for each in slots)
-        self._is_doubtful = self.is_recursive
+        self._needs_check = self.is_recursive
         self._other_names = {
             alias: each.stored_name
             for each in slots
@@ -115,7 +115,7 @@ class Record(Converter):
     def is_regular(self) -> bool:
         """Whether it has each field as an attribute, and comes back equal if those do."""
         return not (
-            self._is_dict or self._is_doubtful or any(it.may_be_absent for it in self.slots)
+            self._is_dict or self._needs_check or any(it.may_be_absent for it in self.slots)
         )
 
     def has_field(self, name: str) -> bool:
@@ -140,9 +140,9 @@ class Record(Converter):
         if type(value) is not self.classes[0]:
             if issubclass(type(value), FormerValue):
                 return plain_of_former(self, value, how)
-            value, how.is_doubtful = self._converted(value), True
-        if self._is_doubtful or how.is_argument:
-            how.is_doubtful = True
+            value, how.needs_check = self._converted(value), True
+        if self._needs_check or how.is_argument:
+            how.needs_check = True
         allowed = self.allowed_attributes
         if allowed is not None and not allowed.issuperset(value.__dict__):
             raise self._no_field(vars(value).keys() - allowed)
@@ -184,7 +184,7 @@ class Record(Converter):
         if type(value) in self.classes or (self._is_dict and isinstance(value, dict)):
             return value
         if not isinstance(value, self.classes):
-            raise self.misfit(value)
+            raise self.type_error(value)
         name, base = type(value).__name__, self.cls.__name__
         hint = name if name_of(type(value)) == name_of(self.cls) else f"{base} | {name}"
         raise ValueTypeError(f"a {name} would come back as a {base}", f"annotate it as {hint}")

@@ -6,7 +6,7 @@ A14  A node whose peers all run the former version tries its migration on a copy
     tries again after a failure. With automatic upgrades, so does each node with the new code while
     a peer runs the former version, and it is not ready until that has succeeded on one of them. No
     node begins once all have the new code, because a fatal migration would then kill them all.
-    Nor does one whose process has ended in two rehearsals, or in one if a peer has the new code,
+    Nor does one whose process has ended in two dry runs, or in one if a peer has the new code,
     until it is stopped in order or gets other code.
 """
 
@@ -43,7 +43,7 @@ class DryRun:
     Attributes:
         is_current: returns whether the node has caught up with the cluster.
         lack_of_space: returns why it could not save the backup before the migration, or "".
-        error: why the last rehearsal has failed, while one is needed.
+        error: why the last dry run has failed, while one is needed.
     """
 
     context: NodeContext
@@ -75,13 +75,13 @@ class DryRun:
         has_begun = self._task is not None or bool(self.error)
         if upgrades.is_set_to_manual:
             # The node is ready, so the deploy may go on before there is a result.
-            # So only its first node rehearses, and none once the real migration was attempted.
+            # So only its first node does a dry run, and none once the real migration was attempted.
             is_first = bool(is_former) and all(is_former)
             return (is_first or has_begun) and not self.machine.migration_attempts()
         # Another node with this code proves nothing by itself: a deleted pod comes back with it.
         if any(it and it.condition.rehearsal_seconds is not None for it in self._upgraded_peers()):
             return False
-        # While a peer has the former code, a rollback is still possible. A rehearsal that has begun
+        # While a peer has the former code, a rollback is still possible. A dry run that has begun
         # goes on if that peer is merely restarting, or its failure would be forgotten.
         return any(is_former) or (has_begun and upgrades.state == "rolling")
 
@@ -92,17 +92,17 @@ class DryRun:
 
     @property
     def seconds(self) -> float | None:
-        """The duration of a successful rehearsal, until the switch."""
+        """The duration of a successful dry run, until the switch."""
         return self._seconds if self._seconds is None or self.upgrades.has_new_schema else None
 
     @property
     def warning(self) -> str:
-        """The tables that will lose or duplicate rows, after a successful rehearsal."""
+        """The tables that will lose or duplicate rows, after a successful dry run."""
         return self._shrinking if self.upgrades.has_new_schema else ""
 
     @property
     def changed_fields(self) -> Sequence[ChangedField]:
-        """What a successful rehearsal has changed, until the switch."""
+        """What a successful dry run has changed, until the switch."""
         return self._changed_fields if self.upgrades.has_new_schema else ()
 
     def unready(self) -> str:
@@ -114,7 +114,7 @@ class DryRun:
         return "it is rehearsing its migration"
 
     def update(self) -> None:
-        """Begin, conclude or cancel a rehearsal, at the end of a turn."""
+        """Begin, conclude or cancel a dry run, at the end of a turn."""
         if (index := self.context.replica.revived_index) != self._revived_index:
             # A result for the data that a restore has replaced says nothing.
             self._revived_index, self._seconds, self._shrinking = index, None, ""
@@ -132,7 +132,7 @@ class DryRun:
             self._begin()
 
     def stop(self) -> None:
-        """Cancel a running rehearsal, and let the next process of the node try again."""
+        """Cancel a running dry run, and let the next process of the node try again."""
         self._cancel()
         self.fatal.clear()
 
@@ -174,7 +174,7 @@ class DryRun:
         now = self.context.clock()
         self._task = None
         self.fatal.clear()
-        # The leader would refuse such a result, so the rehearsal must not pass it.
+        # The leader would refuse such a result, so the dry run must not pass it.
         if isinstance(task.result, Migrated) and (
             excess := task.excess_of(task.result) or task.lack_of_memory(task.result, True)
         ):
