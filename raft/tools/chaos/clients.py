@@ -132,7 +132,7 @@ class ChaosClient:
 
     name: str
     client: RaftClient | RotatingClient
-    notes: ClientRecords
+    records: ClientRecords
     rng: random.Random
     step: Step
     numbers: Any = Factory(lambda: itertools.count(1))
@@ -148,19 +148,19 @@ class ChaosClient:
     async def ask(self, call: Deferred[Any], writes: bool) -> tuple[str, Any]:
         """Await a call, and return its outcome ("ok", "refused" or "unknown") and its result.
 
-        The outcome is counted in `notes`. An error of the command itself is "ok", because the
+        The outcome is counted in `records`. An error of the command itself is "ok", because the
         cluster has answered, but is counted as "refused". An error that no fault explains is
         recorded as a violation.
         """
         outcome, result, is_rejected = "ok", None, False
-        self.notes.asked[self.name] += 1
+        self.records.asked[self.name] += 1
         try:
             result = await call
         except (CommandError, CommandFailed) as error:
-            is_rejected, self.notes.rejection = True, str(error)
+            is_rejected, self.records.rejection = True, str(error)
         except Refused as error:
             # No injected fault can justify this refusal.
-            self.notes.violations.append(f"{self.name} was refused: {error!r}")
+            self.records.violations.append(f"{self.name} was refused: {error!r}")
             outcome = "refused"
         except NotApplied:
             outcome = "refused"
@@ -169,19 +169,19 @@ class ChaosClient:
         except OutcomeUnknown:
             outcome = "unknown"
         except RaftError as error:
-            self.notes.violations.append(f"{self.name} got an unexpected error: {error!r}")
+            self.records.violations.append(f"{self.name} got an unexpected error: {error!r}")
             outcome = "unknown"
-        self.notes.outcomes["refused" if is_rejected else outcome] += 1
-        self.notes.done[self.name] += outcome == "ok"
+        self.records.outcomes["refused" if is_rejected else outcome] += 1
+        self.records.done[self.name] += outcome == "ok"
         if writes and outcome == "ok":
-            self.notes.progress()
+            self.records.progress()
         return outcome, result
 
 
 async def registers(worker: ChaosClient) -> None:
     """Put, read, compare-and-set or delete one of a few keys, for the linearizability check."""
     rng, client = worker.rng, worker.client
-    key = f"{worker.notes.phase}/{rng.choice(KEYS)}"
+    key = f"{worker.records.phase}/{rng.choice(KEYS)}"
     value = f"{worker.name}{next(worker.numbers)}"
     kind = rng.randrange(10)
     if kind < 4:
@@ -199,7 +199,7 @@ async def lists(worker: ChaosClient) -> None:
     """Append to a few lists, and read them; a list grows to a few dozen values."""
     rng, client = worker.rng, worker.client
     number = next(worker.numbers)
-    key = f"{worker.notes.phase}/{rng.choice(LISTS)}{number // 100}"
+    key = f"{worker.records.phase}/{rng.choice(LISTS)}{number // 100}"
     if rng.random() < 0.5:
         await worker.ask(client.read(["get", key], CALL_SECONDS), False)
     else:
@@ -209,27 +209,27 @@ async def lists(worker: ChaosClient) -> None:
 
 async def ledger(worker: ChaosClient) -> None:
     """Write a new key, and record whether the write was acknowledged, refused or unknown."""
-    notes, number = worker.notes, next(worker.numbers)
-    key = f"{notes.prefix}{worker.name}/{number}"
-    notes.unknown[key] = number
+    records, number = worker.records, next(worker.numbers)
+    key = f"{records.prefix}{worker.name}/{number}"
+    records.unknown[key] = number
     outcome, _ = await worker.ask(worker.client.write(["set", key, number], CALL_SECONDS), True)
     if outcome != "unknown":
-        del notes.unknown[key]
+        del records.unknown[key]
         if outcome == "ok":
-            notes.acknowledge(key, number)
+            records.acknowledge(key, number)
         else:
-            notes.refused[key] = number
+            records.refused[key] = number
 
 
 async def counter(worker: ChaosClient) -> None:
     """Write the next number to the counter key that `stale_reads` watches."""
-    key = f"{worker.notes.phase}/counter"
+    key = f"{worker.records.phase}/counter"
     await worker.ask(worker.client.write(["set", key, next(worker.numbers)], CALL_SECONDS), True)
 
 
 async def stale_reads(worker: ChaosClient) -> None:
     """Read the counter from any node's local state, and check that it never decreases."""
-    key = f"{worker.notes.phase}/counter"
+    key = f"{worker.records.phase}/counter"
     outcome, found = await worker.ask(
         worker.client.read(["get", key], CALL_SECONDS, consistency="local"), False
     )
@@ -238,7 +238,7 @@ async def stale_reads(worker: ChaosClient) -> None:
         # A missing key counts as the oldest state.
         seen = found or 0
         if seen < before:
-            worker.notes.violations.append(
+            worker.records.violations.append(
                 f"{worker.name} saw {before} under {key}, and {found} later"
             )
         worker.seen[key] = max(before, seen)
@@ -246,18 +246,18 @@ async def stale_reads(worker: ChaosClient) -> None:
 
 async def lease_reads(worker: ChaosClient) -> None:
     """Read with a leader lease. These reads are checked for linearizability like the others."""
-    key = f"{worker.notes.phase}/{worker.rng.choice(KEYS)}"
+    key = f"{worker.records.phase}/{worker.rng.choice(KEYS)}"
     await worker.ask(worker.client.read(["get", key], CALL_SECONDS, consistency="lease"), False)
 
 
-def drawn(draw: Callable[[random.Random], Value]) -> Step:
-    """Return a step that writes a command from `draw`."""
+def generated(generator: Callable[[random.Random], Value]) -> Step:
+    """Return a step that writes a command from `generator`."""
 
     async def commands(worker: ChaosClient) -> None:
         try:
-            command = draw(worker.rng)
+            command = generator(worker.rng)
         except Exception as error:
-            worker.notes.violations.append(f"the function of --commands raised {error!r}")
+            worker.records.violations.append(f"the function of --commands raised {error!r}")
             worker.goes_on = False
         else:
             await worker.ask(worker.client.write(command, CALL_SECONDS), True)
@@ -291,25 +291,27 @@ class ClientGroup:
         make: Callable[..., RaftClient],
         addresses: Sequence[str],
         count: int,
-        notes: ClientRecords,
+        records: ClientRecords,
         history: Path,
         rng: random.Random,
         leases: bool,
-        draw: Callable[[random.Random], Value] | None = None,
+        generator: Callable[[random.Random], Value] | None = None,
     ) -> None:
         """Create the clients. Those that are checked for linearizability record to `history`.
 
-        If `draw` is given, all clients only write commands from it and record no history, because
+        If `generator` is given, all clients only write commands from it and record no history, because
         there is no model for that state machine's results.
         """
-        self.notes = notes
+        self.records = records
         self.workers = []
         kinds = [*KINDS[: max(1, count - leases)], *([LEASES] if leases else [])]
-        if draw is not None:
-            kinds = [(drawn(draw), {"sessions": number % 2 == 0}) for number in range(count)]
+        if generator is not None:
+            kinds = [
+                (generated(generator), {"sessions": number % 2 == 0}) for number in range(count)
+            ]
         for number, (step, options) in enumerate(kinds):
             given = dict(options)
-            if draw is None and step not in UNRECORDED:
+            if generator is None and step not in UNRECORDED:
                 given["record"] = history
             client: RaftClient | RotatingClient
             # The counter needs the order of one session, and `BlockingClient` spreads no reads.
@@ -319,7 +321,7 @@ class ClientGroup:
                 client = RotatingClient(make, addresses, timeout_seconds=CALL_SECONDS, **given)
             name = "pqrstuvwxyz"[number]
             own = random.Random(rng.getrandbits(64))
-            self.workers.append(ChaosClient(name, client, notes, own, step))
+            self.workers.append(ChaosClient(name, client, records, own, step))
         self._running: list[Deferred[None]] = []
 
     def start(self, reactor: Any) -> None:
@@ -335,4 +337,4 @@ class ClientGroup:
         finally:
             for worker in self.workers:
                 await worker.client.close()
-            self.notes.close()
+            self.records.close()

@@ -77,7 +77,7 @@ class Link:
             if mode is Mode.REFUSE or (flow.has_lost and mode is not Mode.CUT):
                 flow.pair.abort()
             else:
-                flow.review()
+                flow.update()
 
     def reset(self) -> int:
         """Reset all connections that use this link, and return their number."""
@@ -145,7 +145,7 @@ class Flow:
         due = self.pair.proxy.seconds() + self.link.delay_seconds
         self._queue.append((due, octets))
         self._queued_bytes += len(octets)
-        self.review()
+        self.update()
 
     def end(self) -> None:
         """Record that the sender has closed. The receiver sees this after all earlier bytes."""
@@ -153,7 +153,7 @@ class Flow:
             self.has_ended = True
             self.write(b"")
 
-    def review(self) -> None:
+    def update(self) -> None:
         """Deliver the bytes that are due, and pause or resume the sender as buffers allow."""
         self._stop_timer()
         if self.receiver is not None:
@@ -188,7 +188,7 @@ class Flow:
 
     def _wake(self) -> None:
         self._timer = None
-        self.review()
+        self.update()
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -206,12 +206,12 @@ class Flow:
     def pauseProducing(self) -> None:
         """Stop reading from the sender, because the receiver's buffer is full."""
         self._is_full = True
-        self.review()
+        self.update()
 
     def resumeProducing(self) -> None:
         """Resume reading from the sender."""
         self._is_full = False
-        self.review()
+        self.update()
 
     def stopProducing(self) -> None:
         """Do nothing, because the receiver's `connectionLost` handles the closing."""
@@ -276,8 +276,8 @@ class Pair(Protocol):
             return
         self._backward.sender = self._forward.receiver = far
         far.registerProducer(self._forward, True)
-        self._forward.review()
-        self._backward.review()
+        self._forward.update()
+        self._backward.update()
 
     def heard(self, octets: bytes) -> None:
         """Forward bytes from the node to the caller."""

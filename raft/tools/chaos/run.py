@@ -69,7 +69,7 @@ class ChaosPlan:
         faults: the names of the faults to inject, or empty for all.
         mean_seconds: the mean time between two faults.
         small_disks: whether small file systems may be mounted.
-        draw: generates commands for a custom state machine. None means the key-value store.
+        generator: makes commands for a custom state machine. None means the key-value store.
     """
 
     seconds: float
@@ -80,7 +80,7 @@ class ChaosPlan:
     faults: Collection[str] = ()
     mean_seconds: float = 1.0
     small_disks: bool = True
-    draw: Callable[[random.Random], Value] | None = None
+    generator: Callable[[random.Random], Value] | None = None
 
     def priority(self, id: str) -> int:
         """Draw the priority of node `id`. With an even seed, all nodes have the default."""
@@ -183,7 +183,7 @@ class Run:
             if not self.outcome.outcomes["ok"]:
                 cause = self._rejection and f"; the state machine answers: {self._rejection}"
                 self.stage.violated(f"no client operation succeeded, so nothing was tested{cause}")
-            if not self.outcome.violations and self.plan.draw is None:
+            if not self.outcome.violations and self.plan.generator is None:
                 await self._check_kept_keys()
         finally:
             await self.end()
@@ -202,9 +202,9 @@ class Run:
 
     async def _check_kept_keys(self) -> None:
         """Check at the end of the run that the keys kept from earlier phases are still there."""
-        for notes in self._ledgers:
-            found = await found_under(self._client, notes.prefix)
-            for text in notes.lost(found):
+        for records in self._ledgers:
+            found = await found_under(self._client, records.prefix)
+            for text in records.lost(found):
                 self.stage.violated(text)
 
     async def end(self) -> None:
@@ -223,42 +223,42 @@ class Run:
 
     async def _phase(self, seconds: float) -> None:
         number = self.outcome.phases
-        client_group, notes, history = self.client_group(f"p{number}")
+        client_group, records, history = self.client_group(f"p{number}")
         self._log_event(f"phase {number}: injecting faults for {seconds:.0f} s")
-        reader = self.direct_reader(notes, history)
+        reader = self.direct_reader(records, history)
         client_group.start(self.reactor)
         try:
             seed = f"{self.plan.seed} {number}"
             schedule = FaultSchedule(self.stage, seed, self.plan.faults, self.plan.mean_seconds)
             await schedule.inject(seconds)
-            await self.heal(notes.phase)
+            await self.heal(records.phase)
         finally:
             if reader is not None:
                 reader.stop()
             await client_group.stop()
-        await self.check_phase(notes, history)
+        await self.check_phase(records, history)
 
     def client_group(self, phase: str) -> tuple[ClientGroup, ClientRecords, Path]:
         """Return the clients of a phase, the record of their answers, and their history file."""
-        notes = ClientRecords(phase, self.directory / f"{phase}.acknowledged")
+        records = ClientRecords(phase, self.directory / f"{phase}.acknowledged")
         history = self.directory / f"{phase}.history.jsonl"
         client_group = ClientGroup(
             self._cluster.outside_client,
             self._cluster.proxy_addresses,
             self.plan.clients,
-            notes,
+            records,
             history,
             random.Random(f"{self.plan.seed} {phase}"),
             self._leases,
-            self.plan.draw,
+            self.plan.generator,
         )
-        return client_group, notes, history
+        return client_group, records, history
 
-    def direct_reader(self, notes: ClientRecords, history: Path) -> DirectReader | None:
+    def direct_reader(self, records: ClientRecords, history: Path) -> DirectReader | None:
         """Start and return a `DirectReader`, or return None for a custom state machine."""
-        if self.plan.draw is not None:
+        if self.plan.generator is not None:
             return None
-        key = f"{notes.phase}/{KEYS[0]}"
+        key = f"{records.phase}/{KEYS[0]}"
         reader = DirectReader(self.reactor, lambda: self._cluster.proxy_addresses, key, history)
         reader.start()
         return reader
@@ -293,37 +293,39 @@ class Run:
             stage.violated(f"the membership could not be restored: {error!r}")
 
     async def _fresh_write(self, phase: str, seconds: float) -> None:
-        draw = self.plan.draw
-        command = ["set", f"{phase}/healed", 1] if draw is None else draw(random.Random(phase))
+        generator = self.plan.generator
+        command = (
+            ["set", f"{phase}/healed", 1] if generator is None else generator(random.Random(phase))
+        )
         try:
             await self._client.write(command, seconds)
         except (CommandError, CommandFailed, ResultDropped):
             # The command was committed and applied, whatever its result.
             pass
 
-    async def check_phase(self, notes: ClientRecords, history: Path) -> None:
+    async def check_phase(self, records: ClientRecords, history: Path) -> None:
         """Check the cluster against all answers that the clients received in this phase.
 
         Violations are recorded, and the phase's counts are added to the result. If there is no
         violation, most of the phase's keys are deleted.
         """
-        violations = list(notes.violations)
+        violations = list(records.violations)
         violations += await equal(self.stage, EQUAL_SECONDS)
-        if self.plan.draw is None:
-            violations += await kept(self._client, notes)
+        if self.plan.generator is None:
+            violations += await kept(self._client, records)
             violations += await self._check_history(history)
         violations += await descriptors_are_few(self.stage)
         nodes = [*self._cluster.nodes.values(), *self._cluster.retired]
         violations += self._logs.complaints(nodes)
         for text in violations:
             self.stage.violated(text)
-        self.outcome.outcomes += notes.outcomes
-        self._asked += notes.asked
-        self._rejection = notes.rejection or self._rejection
-        self._done += notes.done
-        self.outcome.longest_seconds = max(self.outcome.longest_seconds, notes.longest_seconds)
+        self.outcome.outcomes += records.outcomes
+        self._asked += records.asked
+        self._rejection = records.rejection or self._rejection
+        self._done += records.done
+        self.outcome.longest_seconds = max(self.outcome.longest_seconds, records.longest_seconds)
         if not self.stage.violations:
-            await self._thin_out(notes)
+            await self._thin_out(records)
 
     async def _check_history(self, history: Path) -> list[str]:
         """Check a history file for linearizability, and return a list of violations.
@@ -344,18 +346,18 @@ class Run:
             history.unlink(missing_ok=True)
         return []
 
-    async def _thin_out(self, notes: ClientRecords) -> None:
+    async def _thin_out(self, records: ClientRecords) -> None:
         """Delete the keys that a phase wrote to detect lost writes, except for `KEPT_KEYS` of them.
 
         This keeps the state small. The remaining keys are checked again at the end of the run.
         """
-        gone = [*list(notes.acknowledged)[KEPT_KEYS:], *notes.unknown, *notes.refused]
+        gone = [*list(records.acknowledged)[KEPT_KEYS:], *records.unknown, *records.refused]
         for start in range(0, len(gone), BATCH):
             deleting = [self._client.write(["delete", key]) for key in gone[start : start + BATCH]]
             await DeferredList(deleting, consumeErrors=True)
-        notes.acknowledged = dict(itertools.islice(notes.acknowledged.items(), KEPT_KEYS))
-        notes.path.unlink(missing_ok=True)
-        self._ledgers.append(notes)
+        records.acknowledged = dict(itertools.islice(records.acknowledged.items(), KEPT_KEYS))
+        records.path.unlink(missing_ok=True)
+        self._ledgers.append(records)
 
     def _sample_memory(self) -> None:
         now = time.monotonic()

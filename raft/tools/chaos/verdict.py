@@ -81,13 +81,13 @@ def _state(status: Status | None) -> tuple[object, object, object] | None:
     return status["last_applied"], status["last_index"], status["digest"]
 
 
-async def kept(client: RaftClient, notes: ClientRecords) -> list[str]:
+async def kept(client: RaftClient, records: ClientRecords) -> list[str]:
     """Read a phase's keys, and return a violation for each that contradicts a write's outcome."""
     try:
-        found = await found_under(client, notes.prefix)
+        found = await found_under(client, records.prefix)
     except RaftError as error:
-        return [f"the keys of {notes.phase} cannot be read: {error!r}"]
-    return notes.differences(found)
+        return [f"the keys of {records.phase} cannot be read: {error!r}"]
+    return records.differences(found)
 
 
 def idle(asked: Counter[str], done: Counter[str]) -> list[str]:

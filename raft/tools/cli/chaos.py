@@ -30,7 +30,7 @@ SEEDS_END: Final = 1 << 31
 NODES_MOST: Final = 9
 EPILOG = "Faults: " + ", ".join(FAULTS) + "."
 
-Draw = Callable[[random.Random], Value]
+CommandGenerator = Callable[[random.Random], Value]
 
 
 class Names(click.ParamType):  # type: ignore[type-arg]
@@ -151,7 +151,7 @@ def chaos(
       3  a file or the command line is invalid
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
     template = _template(configs)
-    draw = _draw(commands, template)
+    generator = _generator(commands, template)
     chosen = random.SystemRandom().randrange(SEEDS_END) if seed is None else seed
     plan = ChaosPlan(
         minutes * 60,
@@ -161,7 +161,7 @@ def chaos(
         clients=clients,
         faults=faults,
         mean_seconds=pace,
-        draw=draw,
+        generator=generator,
     )
     console = Console(stderr=True, highlight=False)
     missing = unavailable()
@@ -200,7 +200,7 @@ def _template(configs: Sequence[Path]) -> Template:
     return templates[0] if templates else Template()
 
 
-def _draw(commands: str | None, template: Template) -> Draw | None:
+def _generator(commands: str | None, template: Template) -> CommandGenerator | None:
     if commands is None:
         if template.machine != "kv":
             raise BadInput(
