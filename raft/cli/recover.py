@@ -15,15 +15,8 @@ from raft.cli.key_options import key_options
 from raft.cli.tables import print_table
 from raft.errors import BadConfiguration, RaftError
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage.repair.disaster import (
-    DirectorySummary,
-    RecoveryPlan,
-    Wreck,
-    inspect_directory,
-    look,
-    plan,
-)
-from raft.storage.repair.disaster import recover as carry_out
+from raft.storage.repair import disaster
+from raft.storage.repair.disaster import DirectorySummary, RecoveryPlan, Wreck
 
 FAILED = 1
 
@@ -73,10 +66,10 @@ def recover(
     """
     if only_survey:
         return show(directories, as_json, keys)
-    chosen, *others = (inspect_directory(directory, keys) for directory in directories)
+    chosen, *others = (disaster.inspect_directory(directory, keys) for directory in directories)
     if cluster_id not in (None, theirs := chosen.identity.cluster_id):
         raise BadConfiguration(f"{chosen.path} has the cluster id {theirs}, not {cluster_id}")
-    intended = plan(
+    intended = disaster.plan(
         chosen,
         others,
         peer_address=peers,
@@ -95,7 +88,7 @@ def recover(
                 "cannot prompt, because stdin is not a terminal; check --dry-run, then pass --yes"
             )
         click.confirm("Recover from this node?", abort=True, err=as_json)
-    carry_out(intended, keys)
+    disaster.recover(intended, keys)
     message = (
         f"{chosen.identity.server_id} is now the only member of cluster "
         f"{intended.note.cluster_id}. Start it; then empty the data directories of the other "
@@ -144,7 +137,7 @@ def describe_plan(intended: RecoveryPlan, others: Sequence[DirectorySummary]) ->
 
 def show(directories: Sequence[str], as_json: bool, keys: Keyring = NO_KEYS) -> int:
     """Print a summary of each directory; return 0, or `FAILED` if one is damaged or unreadable."""
-    found = list(look(directories, keys))
+    found = list(disaster.look(directories, keys))
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))
     else:

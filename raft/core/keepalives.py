@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from raft.core import replication
 from raft.core.messages import KeepAlive
 from raft.core.outputs import Send
-from raft.core.progress import ReplicationState
+from raft.core.progress import QUARANTINED
 from raft.core.roles import Follower, Leader
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ def due(server: Server, busy_seconds: float, wait_seconds: float = 0.0) -> list[
         return [
             Send(peer, keepalive)
             for peer, progress in state.progress.items()
-            if progress.state is not ReplicationState.QUARANTINED
+            if progress.state is not QUARANTINED
         ]
     # A voter may become busy before the first message from the leader that it has elected.
     leader = server.leader_id or server.voted_for
@@ -111,7 +111,5 @@ def _quorum_alive_at(server: Server, leader: Leader) -> float:
     """
     alive_at = {server.id: server.now}
     for peer, progress in leader.progress.items():
-        alive_at[peer] = (
-            -math.inf if progress.state is ReplicationState.QUARANTINED else progress.alive_at
-        )
+        alive_at[peer] = -math.inf if progress.state is QUARANTINED else progress.alive_at
     return server.configuration.agreed(alive_at.__getitem__)

@@ -20,8 +20,8 @@ N8  A restored backup replaces the state at one log index, after all earlier ent
 N9  A restart snapshot shortens the replay at a start, and compacts nothing. A start uses it only if
     the log has its last entry, no later entry skips one that it covers, and the code that those
     entries run is unchanged.
-N10  An isolated child checks each snapshot of a hand-written state machine. A failure keeps the log,
-    within a bound. An impossible check changes nothing, and no check stops a server or a backup.
+N10  An isolated child checks each snapshot of a hand-written state machine. A failure keeps the
+    log, within a bound. An impossible check changes nothing. No check stops a server or a backup.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from raft.core import membership, replication
 from raft.core.events import SnapshotSaved, SnapshotSent
 from raft.core.messages import InstallSnapshot, InstallSnapshotResult
 from raft.core.outputs import Compacted, RestoreSnapshot, StartSnapshot
-from raft.core.progress import Progress, ReplicationState
+from raft.core.progress import SNAPSHOT, Progress
 from raft.core.roles import Leader
 from raft.errors import InvariantViolated
 
@@ -72,7 +72,7 @@ def sent(server: Server, event: SnapshotSent) -> None:
     if not isinstance(leader, Leader):
         return
     progress = leader.progress.get(event.peer)
-    if progress is not None and progress.state is ReplicationState.SNAPSHOT:
+    if progress is not None and progress.state is SNAPSHOT:
         progress.probe(event.index + 1 if event.ok else progress.match_index + 1)
         progress.paused = not event.ok
         if not event.ok:
@@ -128,8 +128,5 @@ def receive_result(server: Server, sender: str, result: InstallSnapshotResult) -
         return
     leader, progress = found
     progress.matched(min(result.match_index, server.log.last_index), leader.sequence)
-    if (
-        progress.state is ReplicationState.SNAPSHOT
-        and progress.match_index >= progress.snapshot_index
-    ):
+    if progress.state is SNAPSHOT and progress.match_index >= progress.snapshot_index:
         progress.replicate(progress.match_index)

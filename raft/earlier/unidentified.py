@@ -66,9 +66,8 @@ class StoredLog:
         if self.saved_digest is None and is_in_memory and any(Path(self.path).glob("machine/*")):
             return MachineIdentity(HAND_WRITTEN, has_data=self.has_commands())
         if (name := self._matching_built_in(own)) is not None:
-            return MachineIdentity(
-                BUILT_IN, name, "", self._is_accepted_by(name, self.saved_digest)
-            )
+            is_accepted = self._is_accepted_by(name, self.saved_digest)
+            return MachineIdentity(BUILT_IN, name, "", is_accepted)
         if own.kind == HAND_WRITTEN or (own.kind == BUILT_IN and self._may_be_of(own.name)):
             return None
         return MachineIdentity(HAND_WRITTEN, has_data=self.has_commands())

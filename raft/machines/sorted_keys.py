@@ -172,7 +172,7 @@ class SortedKeys:
     A million keys take a few milliseconds to collect, and about a second to sort.
     """
 
-    __slots__ = ("_bytes", "_gone", "_known", "_dirty", "_strs", "_values")
+    __slots__ = ("_bytes", "_dirty", "_gone", "_known", "_strs", "_values")
 
     def __init__(self, values: dict[Key, object]) -> None:
         self._values = values

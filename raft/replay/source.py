@@ -73,10 +73,8 @@ class Source:
     def committed_index(self) -> int:
         """The last index known to be committed. Nodes do not store their commit index."""
         summary = self.log.summary
-        if (
-            summary.configuration.majority({summary.identity.server_id})
-            and not summary.is_repairing
-        ):
+        is_alone = summary.configuration.majority({summary.identity.server_id})
+        if is_alone and not summary.is_repairing:
             # No other node can replace an entry of the only voter.
             return summary.last_index
         compared = summary.divergence.compared_index if summary.divergence else 0

@@ -61,8 +61,8 @@ def check_first_members(members: tuple[Member, ...], initiator: str) -> None:
     ids = [member.id for member in members]
     if initiator not in ids:
         raise BadConfiguration(
-            f"the members must include {initiator!r}, got {ids}; the node that bootstraps a cluster "
-            "must be a member"
+            f"the members must include {initiator!r}, got {ids}; the node that bootstraps a "
+            "cluster must be a member"
         )
     if initiator not in [member.id for member in members if member.voter]:
         raise BadConfiguration(f"{initiator!r} bootstraps the cluster, so it must be a voter")

@@ -15,8 +15,8 @@ from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
 from raft.node.settings import BOOTSTRAP_SUFFIX, NodeSettings
 from raft.security.names import is_word
-from raft.storage.directory import marker_files
 from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.marker_files import CLUSTER_NAME
 from raft.storage.files import RealFiles, replace_file
 
 _log = Logger()
@@ -44,10 +44,7 @@ class ClusterRecords:
         """`record` is the path of the bootstrap record, or "" if no file names first members."""
         self._context, self._directory, self._record = context, directory, record
         self._is_written = False
-        name, former = (
-            context.settings.cluster_name,
-            directory.read_marker(marker_files.CLUSTER_NAME),
-        )
+        name, former = (context.settings.cluster_name, directory.read_marker(CLUSTER_NAME))
         self.former_name = former if name and former != name else ""
         if self.former_name:
             _log.warn(
@@ -67,8 +64,8 @@ class ClusterRecords:
         if context.server.log.saved_index <= 1:
             return
         self._is_written, name = True, context.settings.cluster_name
-        if is_word(name) and name != self._directory.read_marker(marker_files.CLUSTER_NAME):
-            self._directory.write_marker(marker_files.CLUSTER_NAME, name)
+        if is_word(name) and name != self._directory.read_marker(CLUSTER_NAME):
+            self._directory.write_marker(CLUSTER_NAME, name)
         if self._record and not os.path.lexists(self._record):
             self._write_record()
 

@@ -11,7 +11,7 @@ from raft.node.upgrades.machine_versions import MachineVersions
 from raft.node.upgrades.new_cluster import NewCluster
 from raft.node.upgrades.policy import UpgradePolicy
 from raft.node.upgrades.skipping import Skipping
-from raft.storage.directory import marker_files
+from raft.storage.directory.marker_files import NEW_CLUSTER, UPGRADES
 
 
 class Upgrades:
@@ -22,10 +22,8 @@ class Upgrades:
         context, network, basics = shared.context, shared.network, shared.basics
         self._directory = directory = shared.directory
         pending = shared.replication.pending
-        new_cluster = NewCluster(context, partial(directory.write_marker, marker_files.NEW_CLUSTER))
-        inherited = InheritedUpgrades(
-            context, partial(directory.write_marker, marker_files.UPGRADES)
-        )
+        new_cluster = NewCluster(context, partial(directory.write_marker, NEW_CLUSTER))
+        inherited = InheritedUpgrades(context, partial(directory.write_marker, UPGRADES))
         self.policy = UpgradePolicy(
             context, network, basics.waiters, divergence, new_cluster, inherited
         )
@@ -39,8 +37,8 @@ class Upgrades:
 
     def begin(self) -> None:
         """Resume from the directory's marker files, once this start has been recorded."""
-        self.policy.new_cluster.begin(self._directory.read_marker(marker_files.NEW_CLUSTER))
-        self.policy.inherited.begin(self._directory.read_marker(marker_files.UPGRADES))
+        self.policy.new_cluster.begin(self._directory.read_marker(NEW_CLUSTER))
+        self.policy.inherited.begin(self._directory.read_marker(UPGRADES))
 
     def run_checks(self) -> None:
         """On the leader, check the versions of new members and append a due switch."""

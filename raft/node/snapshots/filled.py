@@ -34,8 +34,8 @@ from raft.replica.check.child import OtherRelease
 from raft.replica.check.columns import Columns
 from raft.replica.check.verdict import Verdict
 from raft.replica.snapshot_format import read_chunks
-from raft.storage.directory import marker_files
 from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.marker_files import FILLED
 from raft.storage.files import RealFiles
 
 
@@ -61,18 +61,16 @@ class Filled:
     @property
     def path(self) -> str:
         """The file's path."""
-        return os.path.join(self.directory.path, marker_files.FILLED)
+        return os.path.join(self.directory.path, FILLED)
 
     def _read(self) -> _Content:
         try:
-            return msgspec.json.decode(
-                self.directory.read_marker(marker_files.FILLED), type=_Content
-            )
+            return msgspec.json.decode(self.directory.read_marker(FILLED), type=_Content)
         except msgspec.DecodeError:
             return _Content()
 
     def _write(self, content: _Content) -> None:
-        self.directory.write_marker(marker_files.FILLED, json.dumps(msgspec.to_builtins(content)))
+        self.directory.write_marker(FILLED, json.dumps(msgspec.to_builtins(content)))
 
     def note_snapshot(self, index: int, verdict: Verdict | None) -> None:
         """Record the snapshot that is about to replace the log, and with it all earlier data."""

@@ -34,7 +34,7 @@ class NewCluster:
     is_new: bool = False
 
     def begin(self, stored: str) -> None:
-        """Decide at a start, from the `stored` marker file, and record the result for the next start."""
+        """Decide at a start, from the `stored` marker file, and record the result for the next."""
         starts = self.context.identity.start_history.names
         was_new = len(starts) > 1 and stored == self._marker(starts[1])
         is_empty = not bootstrap.has_history(self.context.server)

@@ -45,13 +45,8 @@ from raft.security.keys import Keyring, key_id
 from raft.storage.directory.data_directory import IDENTITY_NAME, DataDirectory
 from raft.storage.directory.restart_snapshot import RestartSnapshotFile
 from raft.storage.files import failure
-from raft.storage.repair.disaster import (
-    READ_BYTES,
-    DirectorySummary,
-    claimed,
-    inspect_locked,
-    would_elect,
-)
+from raft.storage.repair import disaster
+from raft.storage.repair.disaster import READ_BYTES, DirectorySummary
 from raft.storage.repair.inspection import StoppedLog, stopped_log
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.recovery import LogRecovery
@@ -178,7 +173,7 @@ def _most_recent(logs: Sequence[StoppedLog]) -> StoppedLog:
                 "again afterwards"
             )
     best = max(logs, key=lambda each: each.summary.reached)
-    if not would_elect(best.summary, summaries):
+    if not disaster.would_elect(best.summary, summaries):
         voters = ", ".join(sorted(best.summary.configuration.voters))
         raise BadConfiguration(
             f"these directories are no majority of the voters {voters}, so they may lack "
@@ -275,9 +270,9 @@ class _Target:
 
     @classmethod
     def open(cls, before: DirectorySummary, keys: Keyring, stack: ExitStack) -> _Target:
-        directory = stack.enter_context(claimed(before.path, keys, converts=True))
+        directory = stack.enter_context(disaster.claimed(before.path, keys, converts=True))
         files, path = directory.files, directory.path
-        if inspect_locked(path, directory.identity, files) != before:
+        if disaster.inspect_locked(path, directory.identity, files) != before:
             raise BadConfiguration(f"{path} has changed meanwhile; convert again")
         owner = int(directory.identity.incarnation, 16)
         writer = stack.enter_context(

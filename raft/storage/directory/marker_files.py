@@ -54,7 +54,7 @@ def read_marker(files: Files, path: str, name: str) -> str:
 
 
 def write_marker(files: Files, path: str, name: str, text: str) -> None:
-    """Replace the marker file `name`, or remove it if `text` is empty. It blocks, and ignores errors."""
+    """Replace the file `name`, or remove it if `text` is empty. It blocks, and ignores errors."""
     with contextlib.suppress(OSError):
         if text:
             replace_file(files, path, name, f"{text}\n".encode("ascii"))

@@ -398,7 +398,7 @@ class Wreck:
 
 
 def wreck(path: str, error: StorageDamaged, keys: Keyring = NO_KEYS) -> Wreck:
-    """Inspect a data directory whose summary failed with `error`, changing nothing in it.
+    """Inspect a data directory whose reading has failed with `error`, changing nothing in it.
 
     Raises what `inspect_directory` raises if the directory cannot be inspected at all.
     """
@@ -429,7 +429,7 @@ def _startable(path: str, files: Files, error: StorageDamaged) -> Repair | None:
 def look(
     paths: Sequence[str], keys: Keyring = NO_KEYS
 ) -> Iterator[tuple[str, DirectorySummary | Wreck | RaftError]]:
-    """Yield each path with its `DirectorySummary`, its `Wreck` if it is damaged, or else the error."""
+    """Yield each path with its summary, its `Wreck` if it is damaged, or else the error."""
     for path in paths:
         found: DirectorySummary | Wreck | RaftError
         try:

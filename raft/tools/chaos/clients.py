@@ -250,7 +250,7 @@ async def lease_reads(worker: ChaosClient) -> None:
     await worker.ask(worker.client.read(["get", key], CALL_SECONDS, consistency="lease"), False)
 
 
-def generated(generator: Callable[[random.Random], Value]) -> Step:
+def step_for(generator: Callable[[random.Random], Value]) -> Step:
     """Return a step that writes a command from `generator`."""
 
     async def commands(worker: ChaosClient) -> None:
@@ -299,15 +299,15 @@ class ClientGroup:
     ) -> None:
         """Create the clients. Those that are checked for linearizability record to `history`.
 
-        If `generator` is given, all clients only write commands from it and record no history, because
-        there is no model for that state machine's results.
+        If `generator` is given, all clients only write commands from it and record no history,
+        because there is no model for that state machine's results.
         """
         self.records = records
         self.workers = []
         kinds = [*KINDS[: max(1, count - leases)], *([LEASES] if leases else [])]
         if generator is not None:
             kinds = [
-                (generated(generator), {"sessions": number % 2 == 0}) for number in range(count)
+                (step_for(generator), {"sessions": number % 2 == 0}) for number in range(count)
             ]
         for number, (step, options) in enumerate(kinds):
             given = dict(options)

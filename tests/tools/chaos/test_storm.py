@@ -16,7 +16,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, succeed
 
 from raft.tools.chaos import wall_clock
-from raft.tools.chaos.clients import ChaosClient, ClientRecords, generated, stale_reads
+from raft.tools.chaos.clients import ChaosClient, ClientRecords, stale_reads, step_for
 from raft.tools.chaos.run import slope
 from raft.tools.chaos.stage import Nobody, Stage
 from raft.tools.chaos.storm import FAULTS, SWARM, FaultSchedule
@@ -138,7 +138,7 @@ async def test_a_reader_that_sees_nothing_after_something_has_gone_back(
 @pytest.mark.real_clock
 async def test_an_exception_of_the_function_that_draws_commands_is_named(notes) -> None:
     worker = done_by("p", notes, None)
-    await generated(lambda rng: rng.choice([]))(worker)
+    await step_for(lambda rng: rng.choice([]))(worker)
     (text,) = notes.violations
     assert text.startswith("the function of --commands raised IndexError")
     assert not worker.goes_on
