@@ -47,7 +47,7 @@ def write_many(
     seconds = remote.timeout_seconds if timeout is None else checked_timeout(timeout)
 
     def send(payloads: list[bytes]) -> Wait:
-        # A chunk is no new call of the program, so it does not fail for another's mistake.
+        # A chunk is not a new call of the program, so it does not fail for another's mistake.
         call = RemoteClient.call(remote, lambda client: client._write_chunk(payloads, seconds)())
         done = call.start_async()
 

@@ -34,7 +34,7 @@ def check_name(cluster: Cluster, yes: bool, name: str | None, has_terminal: bool
 
     The current context may have been selected long ago in another shell, so a script that uses a
     context must name the cluster. The result is empty if neither a check nor a prompt is needed.
-    `has_terminal` says that a prompt is possible even if standard input is no terminal.
+    `has_terminal` says that a prompt is possible even if standard input is not a terminal.
     """
     will_ask = not yes and (has_terminal or sys.stdin.isatty())
     if name is None and not will_ask and not cluster.context:

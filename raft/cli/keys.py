@@ -36,15 +36,15 @@ def new(file: Path, as_json: bool) -> None:
 
     After its next restart, a node encrypts new log segments and snapshots with the new key.
     """
-    former = b""
+    old = b""
     if file.exists():
         # Parsing raises an error if this is not a key file, so that no other file is overwritten.
         Keyring.from_file(file)
-        former = read_guarded(file, secret=True).removeprefix(b"\xef\xbb\xbf")
+        old = read_guarded(file, secret=True).removeprefix(b"\xef\xbb\xbf")
     else:
         unused(file)
     id = key_id(key := secrets.token_bytes(KEY_BYTES))
-    write_private(file, f"{key.hex()}  # {id}\n".encode() + former)
+    write_private(file, f"{key.hex()}  # {id}\n".encode() + old)
     message = (
         f"Wrote the key {id} into {file}. Keep a copy: without the key, the encrypted data cannot "
         "be read."

@@ -162,7 +162,7 @@ class ClusterRequests:
         """
         absent: list[Any] = []
         end = max(0.0, remaining() - edits.CONNECT_SECONDS)
-        # The change has succeeded, so a status that does not come is no error.
+        # The change has succeeded, so a status that does not come is not an error.
         with suppress(Timeout):
             while ids:
                 rows: Any = (await self.leader_status(remaining)).get("members") or ()

@@ -27,7 +27,7 @@ def report_unended(name: str) -> None:
 
 
 def _report_hidden(name: str) -> None:
-    # A Deferred that stands for no work at all looks the same, so this is no error.
+    # A Deferred that stands for no work at all looks the same, so this is not an error.
     logger(__name__).warning(
         "The work under %s was cancelled while it awaited a Deferred without a canceller. A thread "
         "or a LoopingCall behind that has not ended, and may overlap with the next holder's work",

@@ -67,15 +67,15 @@ class LogFile:
     def _open(self, mode: int, flags: int = 0) -> int:
         return os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | flags, mode)
 
-    def _open_like(self, former: os.stat_result) -> int:
-        """Open the file. If it is new, give it the mode and the group of the `former` one."""
-        mode = stat.S_IMODE(former.st_mode)
+    def _open_like(self, old: os.stat_result) -> int:
+        """Open the file. If it is new, give it the mode and the group of the `old` one."""
+        mode = stat.S_IMODE(old.st_mode)
         try:
             opened = self._open(mode, os.O_EXCL)
         except FileExistsError:
             return self._open(mode)
         with contextlib.suppress(OSError):
-            os.fchown(opened, -1, former.st_gid)
+            os.fchown(opened, -1, old.st_gid)
         # The umask of a daemon is 077.
         with contextlib.suppress(OSError):
             os.fchmod(opened, mode)

@@ -71,10 +71,10 @@ def write_private(path: Path, content: bytes) -> None:
             os.fchmod(descriptor, 0o600)
             if os.geteuid() == 0 and path.exists():
                 # A node must still be able to read a file that root renewed.
-                former = path.stat()
-                os.fchown(descriptor, former.st_uid, former.st_gid)
-                if _is_for_group(former):
-                    os.fchmod(descriptor, 0o600 | former.st_mode & stat.S_IRGRP)
+                old = path.stat()
+                os.fchown(descriptor, old.st_uid, old.st_gid)
+                if _is_for_group(old):
+                    os.fchmod(descriptor, 0o600 | old.st_mode & stat.S_IRGRP)
             file.write(content)
             file.flush()
             os.fsync(descriptor)

@@ -2,7 +2,7 @@
 
 Two versions can give one expression different values (sqlite.org/staleexpridx.html). Lookups then
 miss rows, and a write fails with SQLITE_CORRUPT_INDEX. So each commit records its SQLite in a note,
-which snapshots carry too. Indexes are no part of the replicated results, so each node rebuilds its
+which snapshots carry too. Indexes are not part of the replicated results, so each node rebuilds its
 own.
 """
 

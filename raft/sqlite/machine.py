@@ -293,7 +293,7 @@ class SQLiteDatabase:
             database.execute(f"PRAGMA {setting}")
         self._cursor = database.execute(MAKE_NOTES)
         if stale := computed_indexes.stale_indexes(database.execute):
-            # After a failure, the former SQLite must find all its indexes unchanged.
+            # After a failure, the old SQLite must find all its indexes unchanged.
             with database:
                 database.execute("BEGIN IMMEDIATE")
                 for index in stale:
@@ -911,7 +911,7 @@ class SQLiteDatabase:
             connection.execute("COMMIT")
         _sync(restored)
         self._restored = None
-        # A subclass must let go of the former file too.
+        # A subclass must let go of the old file too.
         self.close()
         old = self.path
         self._generation += 1

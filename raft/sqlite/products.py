@@ -32,7 +32,7 @@ Source = tuple[str, str, str]
 
 Selected = tuple[Iterable[Any], set[str] | None]
 """A query's rows, and the tables that it reads. Those are None if it was prepared earlier, because
-its record may then also name the tables of a view's former definition."""
+its record may then also name the tables of a view's old definition."""
 
 Select = Callable[[str, bool], AbstractContextManager[Selected]]
 """Runs a query with the statement's parameters. With True, it prepares the query anew."""

@@ -244,7 +244,7 @@ class WriteOnce:
         return sent.addBoth(ended)
 
     def leader_changed(self, leader: str | None) -> None:
-        """Abort the attempts at a former leader, which would never answer if it hangs."""
+        """Abort the attempts at an old leader, which would never answer if it hangs."""
         for sent, asked in list(self._forwarded.items()):
             if leader is not None and leader != asked and sent in self._forwarded:
                 del self._forwarded[sent]

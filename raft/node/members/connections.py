@@ -25,7 +25,7 @@ class Connections:
     """Gives the peer network the nodes to dial, and their addresses.
 
     Attributes:
-        said: by node id, the address that the node announced, or that this node's file gives.
+        said: by node id, the address that the node announced, or that the configuration file gives.
         foreign_nodes: by node id, the address of each non-member that has dialled this node.
         addresses: by node id, the address of each member and of other nodes that are still needed.
     """

@@ -36,11 +36,11 @@ class Basics:
     machine_files = 2
     """The result of `machine_files` before the state machine was made, or the largest one."""
     bootstrap_record = ""
-    """The path of the bootstrap record, if the node's file has `[[members]]`."""
+    """The path of the bootstrap record, if the configuration file has `[[members]]`."""
     machine_module = "raft"
     """The module of the application's class, whose package may log at the level INFO."""
     advertised_client_address = ""
-    """`advertise.clients` of the node's file, or else the address of its port, if that is known."""
+    """`advertise.clients` of the configuration file, or else the port's address, if it is known."""
 
     def __init__(
         self,

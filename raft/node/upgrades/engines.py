@@ -59,7 +59,7 @@ class Engines:
         transfer: transfers the leadership to a node, with a timeout in seconds.
         foreign_end: the commands below this index may have been run by another engine.
         copy_end: a state below this index needs a copy even if no command follows, because a leader
-            has run commands that this node's former engine may have run too.
+            has run commands that this node's old engine may have run too.
         is_paused: whether this node has reached such a command, or has such a state.
     """
 

@@ -1,6 +1,6 @@
 """Whether a cluster is new, and so begins with this release's behaviour despite manual upgrades.
 
-Manual upgrades keep a cluster usable for its former release. A new cluster has none. A node takes
+Manual upgrades keep a cluster usable for its old release. A new cluster has none. A node takes
 its cluster for new if it starts without a leader's entry, and records that in its data directory.
 It stops doing so, for ever, when
 
@@ -50,7 +50,7 @@ class NewCluster:
     @property
     def _has_begun(self) -> bool:
         replica = self.context.replica
-        # A restored backup may be from a former release, and so may another node's snapshot of it.
+        # A restored backup may be from an old release, and so may another node's snapshot of it.
         if replica.revived_index or replica.copied_index:
             return True
         has_schema = replica.class_machine is None or bool(replica.class_machine.active_schema)

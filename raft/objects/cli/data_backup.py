@@ -81,7 +81,7 @@ class BackupData:
         return found
 
     def get(self, name: str, key: str | None) -> bytes:
-        """Return the JSON of a row, or of a field that is no table."""
+        """Return the JSON of a row, or of a field that is not a table."""
         stored, spec = self._field(name)
         if (spec.kind == "table") == (key is None):
             remedy = "is a table; give a key" if key is None else "is not a table; give no key"

@@ -102,7 +102,7 @@ def check(
 ) -> None:
     """Compare the code with the deployed release that FILE describes, and plan its deploy.
 
-    Only the cluster knows its former releases, its pending timers and its jobs. With --running, or
+    Only the cluster knows its old releases, its pending timers and its jobs. With --running, or
     an option that names a cluster, the command reads its state into memory, which needs the admin
     role. Without FILE it then only says whether a node would start.
 

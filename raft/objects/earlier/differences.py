@@ -87,7 +87,7 @@ def _union_differences(stored: TypeSpec, own: TypeSpec, path: str, is_exact: boo
     enums = (each for each in own.items if each.names and not _is_text(each))
     if is_exact and any(not values.issuperset(each.values) for each in enums):
         gained.add("enum")
-    # To msgspec a bool is no number, so the first int changes how other numbers are read.
+    # To msgspec a bool is not a number, so the first int changes how other numbers are read.
     now = {value for each in own.items for value in each.values if type(value) is int}
     if now and not any(type(value) is int for each in before for value in each.values):
         gained.add("enum")

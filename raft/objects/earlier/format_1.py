@@ -10,7 +10,7 @@ format 2. The differences are:
 - `super()` and `Base.method(self)` fail in a command, and so does every command after one that has
   deleted a field.
 - The hooks of a field's value run in the application's decimal context.
-- A command may assign attributes that are no fields.
+- A command may assign attributes that are not fields.
 - A refusal without fields carries only its `args`.
 - The effects of commands are not part of the digest that nodes compare. The switch adds a checksum
   of the whole state to it instead.

@@ -587,7 +587,7 @@ class Content:
     """The fields in a snapshot.
 
     Attributes:
-        scalars: the converter and the bytes of each field that is no table.
+        scalars: the converter and the bytes of each field that is not a table.
         problems: by stored name, why this code rejects a value of that field.
         decimals: the decimal context of each field that is not decoded in the default one, because
             it holds a default or a value of schema format 1. None stands for the current context.
@@ -599,11 +599,11 @@ class Content:
     decimals: dict[str, decimal.Context | None] = Factory(dict)
 
     def decoded_fields(self) -> dict[str, Any]:
-        """Return the values of the fields that are no tables."""
+        """Return the values of the fields that are not tables."""
         return {name: self._decode(name, content) for name, (_, content) in self.scalars.items()}
 
     def undecodable_field(self) -> str:
-        """Return why a validator or hook raises for a field that is no table, or else ""."""
+        """Return why a validator or hook raises for a field that is not a table, or else ""."""
         for name, (by, content) in self.scalars.items():
             if by.runs_code and (problem := _raised(name, partial(self._decode, name), [content])):
                 return problem

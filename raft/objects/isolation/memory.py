@@ -58,7 +58,7 @@ class Growth:
         gauge = self.gauge
         resident = gauge.resident_bytes()
         step = resident - (self._last_bytes or resident)
-        # One large allocation is no trend.
+        # One large allocation is not a trend.
         expected = 2 * max(0, min(step, self._step_bytes))
         self._first_bytes = self._first_bytes or resident
         self._last_bytes = resident

@@ -81,7 +81,7 @@ class DryRun:
         # Another node with this code proves nothing by itself: a deleted pod comes back with it.
         if any(it and it.condition.rehearsal_seconds is not None for it in self._upgraded_peers()):
             return False
-        # While a peer has the former code, a rollback is still possible. A dry run that has begun
+        # While a peer has the old code, a rollback is still possible. A dry run that has begun
         # goes on if that peer is merely restarting, or its failure would be forgotten.
         return any(is_former) or (has_begun and upgrades.state == "rolling")
 

@@ -139,7 +139,7 @@ def _is_implied(key: str, value: object, given: Constraints) -> bool:
             if implies(Decimal(str(given[place + dot + other])), Decimal(str(value))):
                 return True
         except (KeyError, InvalidOperation):
-            # A bound that is no number, such as a date, implies only itself.
+            # A bound that is not a number, such as a date, implies only itself.
             continue
     return False
 

@@ -138,6 +138,6 @@ def _is_bypassed(function: Any, is_direct: bool, registered: list[Any]) -> bool:
         return False
     if (inner := inspect.unwrap(outer)) is inspect.unwrap(function):
         return True
-    # A later `def` of the same name, such as `_`, is no wrapper.
+    # A later `def` of the same name, such as `_`, is not a wrapper.
     is_namesake = inspect.isfunction(inner) and inner.__code__.co_name == function.__name__
     return is_direct and not is_namesake

@@ -137,7 +137,7 @@ def _names_in(declared: Any, kind: type) -> Any:
 
 
 def left_out(instance: object, own: dict[str, Any]) -> frozenset[str]:
-    """Return the attributes that are no state by declaration. `own` are the `own_fields`."""
+    """Return the attributes that are not state by declaration. `own` are the `own_fields`."""
     kind: Any = type(instance)
     names = _left_out_by(kind)
     return names.union(_names_in(own[DECLARATION], kind)) if DECLARATION in own else names

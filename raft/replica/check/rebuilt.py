@@ -76,7 +76,7 @@ def _is_object(value: object) -> bool:
 
 
 def _in_order(root: object) -> list[dict[str, Any]]:
-    """Return the own values of a tree's nodes from left to right, or nothing if it is no tree.
+    """Return the own values of a tree's nodes from left to right, or nothing if it is not a tree.
 
     A link is a field that holds only None and other nodes. The first link by name is the left one.
     """

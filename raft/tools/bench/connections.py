@@ -38,9 +38,9 @@ class LeaderConnections:
     async def _move(self, address: str) -> None:
         self._address = address
         try:
-            for number, former in enumerate(self.open):
+            for number, old in enumerate(self.open):
                 self.open[number] = await dial(self._reactor, address, tls=self._tls)
-                former.close()
+                old.close()
         except (RaftError, CancelledError):
             # The next refusal begins another move.
             self._address = ""

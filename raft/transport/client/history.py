@@ -1,7 +1,7 @@
 """The identity of a cluster's history, by which a client notices that indexes have begun again.
 
 A cluster that is deleted and begun anew from the same files has the same id. But it has none of
-the former data directories, whereas each change of members keeps some. So the incarnations that
+the old data directories, whereas each change of members keeps some. So the incarnations that
 nodes name in their handshakes identify the history, and neither log nor state has to store it.
 """
 
@@ -28,10 +28,10 @@ class History:
             self.incarnations = named if named.isdisjoint(known) else named | known
             self._first = self._first or named
 
-    def may_have_begun_anew(self, former: frozenset[str]) -> bool:
-        """Return whether an index may mean nothing now, if `incarnations` was `former` at its time.
+    def may_have_begun_anew(self, old: frozenset[str]) -> bool:
+        """Return whether an index may mean nothing now, if `incarnations` was `old` at its time.
 
         It is also true, needlessly, if the last node that was met has not joined the cluster yet.
-        An empty `former` stands for the time before the first connection.
+        An empty `old` stands for the time before the first connection.
         """
-        return bool(self.incarnations) and self.incarnations.isdisjoint(former or self._first)
+        return bool(self.incarnations) and self.incarnations.isdisjoint(old or self._first)

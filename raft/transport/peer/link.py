@@ -180,7 +180,7 @@ class PeerLink:
             self.start()
 
     def move(self, address: str) -> None:
-        """Use `address` from now on. A slow attempt at the former address may still succeed."""
+        """Use `address` from now on. A slow attempt at the old address may still succeed."""
         self.address = address
         self._resolved = ""
         self._backoff.failures = 0
@@ -230,7 +230,7 @@ class PeerLink:
         attempt = self._attempts.pop(connection)
         attempt.timer.cancel()
         self._cancel_timers()
-        former = self.connection
+        old = self.connection
         self.connection = connection
         self.reached_at = attempt.address
         self._backoff.failures = 0
@@ -239,8 +239,8 @@ class PeerLink:
         self.refusal = None
         self.is_renewing = False
         self.silence.excuse()
-        if former is not None:
-            former.discard("a new connection has replaced it")
+        if old is not None:
+            old.discard("a new connection has replaced it")
 
     def _failed(self, failure: Failure, connection: Outgoing) -> None:
         if connection not in self._attempts:

@@ -74,8 +74,8 @@ class AuthorizingServer(ClientServer):
     def reauthorize(self) -> None:
         """Close the connection if its certificate, token or name is no longer accepted."""
         if self.has_handshake and self.is_open:
-            former, reason = self._name, self._rejection_reason()
-            if reason is not None or self._name != former:
+            old, reason = self._name, self._rejection_reason()
+            if reason is not None or self._name != old:
                 self.abandon(reason or "the access file now maps it to another name")
 
     def box_received(self, box: Box) -> None:

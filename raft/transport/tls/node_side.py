@@ -171,11 +171,11 @@ class NodeTls:
         In either case, open connections are then authenticated again, and closed if they are no
         longer accepted.
         """
-        id, former, self._marks = self.principal.id, self._marks, self._current_marks()
+        id, old, self._marks = self.principal.id, self._marks, self._current_marks()
         try:
             contexts = NodeContexts.read(self._files, id, self.principal.cluster)
         except BadConfiguration as error:
-            if not self._error or former != self._marks:
+            if not self._error or old != self._marks:
                 _log.warn(
                     "{id} could not reload its TLS files and keeps the previous ones: {error}",
                     id=id,

@@ -30,7 +30,7 @@ class Likeness(Enum):
 
     EQUAL = auto()
     EXTENDED = auto()
-    """Only its lists and dicts of records differ, and they have all their former items or keys."""
+    """Only its lists and dicts of records differ, and they have all their old items or keys."""
     DIFFERENT = auto()
 
 

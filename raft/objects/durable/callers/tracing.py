@@ -42,7 +42,7 @@ class Stored(NamedTuple):
 
     Attributes:
         old: the map that it replaces under the same key, field or dict key, or None.
-        displaced: the former item at its position in a list, or None.
+        displaced: the old item at its position in a list, or None.
         is_in_place: whether it is known to be the object that the command has read from `old`.
     """
 

@@ -43,7 +43,7 @@ class AccessWatch(ExitStack):
             # Built-in classes such as dict cannot be changed.
             with suppress(TypeError):
                 self._wrap(kind, "__getattribute__")
-                # The setter of a Struct is no method, so it could not be put back.
+                # The setter of a Struct is not a method, so it could not be put back.
                 if not issubclass(kind, Struct):
                     self._wrap(kind, "__setattr__")
         self._notices[id(record)] = notice

@@ -48,7 +48,7 @@ def check_deleted(definition: Definition, content: IndexContent, key: bytes) -> 
 
 
 def refusal_for(definition: Definition, entry: bytes, is_deleted: bool) -> BrokenReference:
-    """Return the refusal for an entry whose value is no key of the target."""
+    """Return the refusal for an entry whose value is not a key of the target."""
     value, key = split(entry)
     return BrokenReference(
         definition.name, _key(definition.field, key), _key(definition.values, value), is_deleted
@@ -64,7 +64,7 @@ def _key(field: Field, content: bytes) -> Any:
 
 
 class BrokenCount:
-    """Counts the entries of one built index whose values are no keys of the target.
+    """Counts the entries of one built index whose values are not keys of the target.
 
     It visits each value once. After that it looks only at the values that have gained or lost an
     entry, and at the keys that were written to the target.
@@ -80,7 +80,7 @@ class BrokenCount:
         content.on_replace = self._note
         self._cursor: bytes | None = b""
         self._missing: dict[bytes, int] = {}
-        """The number of entries of each value that is no key."""
+        """The number of entries of each value that is not a key."""
         self._sum = 0
         self._former = former
 

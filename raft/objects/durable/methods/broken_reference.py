@@ -59,7 +59,7 @@ def _converted(
     index = inspect.getattr_static(kind, error.index, None)
     for field in fields:
         if field.is_table and field.name == getattr(index, "_table", None):
-            # The index may be of another release, and its function may return what is no key.
+            # The index may be of another release, and its function may return what is not a key.
             with suppress(ValueTypeError):
                 key = convert(field.key_converter, key)
             with suppress(ValueTypeError):

@@ -43,7 +43,7 @@ def bad_value(place: str, error: Exception) -> CommandError:
 
 
 class Field:
-    """A field of the class. If it is no table, it is the row `key` of the table `FIELDS`.
+    """A field of the class. If it is not a table, it is the row `key` of the table `FIELDS`.
 
     Attributes:
         types: the annotations of a table's keys and rows, or the one of any other field.
@@ -55,7 +55,7 @@ class Field:
         is_new: whether the last release that changed the set of fields has added it.
         refusal_count: how often `check_usable` has raised.
         is_tracked: whether a command must remember the rows that it has only read.
-        last: the latest bytes of an immutable field that is no table, with their value.
+        last: the latest bytes of an immutable field that is not a table, with their value.
     """
 
     # Without slots, CPython reads the attributes of an object more slowly from the thirtieth on.

@@ -35,7 +35,7 @@ def shared_field(kind: type, name: str) -> CommandError:
 
 
 class Forwarding(Storage):
-    """The storage of an initial table while its object is served. `own` is its former storage."""
+    """The storage of an initial table while its object is served. `own` is its old storage."""
 
     def __init__(self, own: Storage, served: Table[Any, Any]) -> None:
         self.own = own

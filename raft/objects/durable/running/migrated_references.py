@@ -76,7 +76,7 @@ class MigratedReferences:
     def _broken(
         self, definition: Definition, rows: SortedRows, targets: SortedRows
     ) -> Iterator[bytes]:
-        """Yield the entries whose values are no keys. A row whose value is unknown has none."""
+        """Yield the entries whose values are not keys. A row whose value is unknown has none."""
         for key, content in rows.forwards(MISSING):
             self._unit.touch(definition, key)
             for entry in _entries(definition, key, content) or ():

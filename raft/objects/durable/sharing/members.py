@@ -38,7 +38,7 @@ _IMMUTABLE_TYPE: Final = 1 << 8
 
 
 def variables_of(value: Any) -> dict[str, Any]:
-    """Return the `__dict__` of an object that is no class."""
+    """Return the `__dict__` of an object that is not a class."""
     with suppress(AttributeError):
         return {} if inspect.isclass(value) else object.__getattribute__(value, "__dict__")
     return {}

@@ -213,7 +213,7 @@ class _Compiler:
         return record
 
     def _renamed_fields(self, cls: type) -> dict[str, str]:
-        """Return the entries of `renamed` for a class, its bases, and their former names."""
+        """Return the entries of `renamed` for a class, its bases, and their old names."""
         owners = [name_of(each) for each in cls.__mro__]
         for each in owners:
             if (former := self._renamed.get(each)) is not None and former not in owners:

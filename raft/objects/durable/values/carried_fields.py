@@ -1,6 +1,6 @@
 """The fields that a caller or worker has received with a record, and that its class lacks.
 
-It sends them back when that record is an argument. So a process of the former release that loads,
+It sends them back when that record is an argument. So a process of the old release that loads,
 changes and saves a row keeps the fields of the new one.
 """
 

@@ -154,7 +154,7 @@ def encoder(spec: TypeSpec) -> Callable[[Any], bytes]:
     """Return the encoder for keys of `spec`; raise `ValueTypeError` if they have no order.
 
     The encoder raises `ValueTypeError` for a value that has no place among the keys. It also
-    accepts bounds that are no keys, such as a shorter tuple.
+    accepts bounds that are not keys, such as a shorter tuple.
     """
     if spec.kind in ("tuple", "list"):
         return _tuple_encoder(spec)

@@ -200,7 +200,7 @@ def _of_class(cls: Any) -> RecordClass:
 
 
 def cached_names(cls: type) -> set[str]:
-    """Return the names of the cached properties of a class, which are no part of its value."""
+    """Return the names of the cached properties of a class, which are not part of its value."""
     return {
         name
         for base in cls.__mro__

@@ -184,7 +184,7 @@ class TypeSpec(Struct, frozen=True, omit_defaults=True):
     def as_read_by(self, own: TypeSpec) -> TypeSpec:
         """Return this recorded spec without what cannot affect the values that `own` reads.
 
-        That is the fields and enum members that only other releases have, and the former names.
+        That is the fields and enum members that only other releases have, and the old names.
         """
         members = list(self.alternatives)
         for each in own.alternatives:

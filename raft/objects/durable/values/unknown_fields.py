@@ -4,7 +4,7 @@ A record that was read gets its own back, wherever it is stored. A new record ge
 that it replaces under the same key of a table. A record within another record, also as the value of
 a dict, must equal its predecessor, or the command fails. If a command replaces all items of a list,
 each gets those of an equal former one. If it has read records of a class with newer fields, that
-needs an equal list whose former items are stored nowhere else. Elsewhere, a copy cannot be told
+needs an equal list whose old items are stored nowhere else. Elsewhere, a copy cannot be told
 from a new record for certain. So a command fails if it stores a new record, and
 
 - drops a record of that class that has a value in a newer release's field, unless the new one is a
@@ -211,7 +211,7 @@ class UnknownFields:
             _report_lost_values(record, old, found, self.place)
 
     def _equal_items(self, converter: Converter, values: Any, old: list[Any]) -> dict[int, Any]:
-        """Return the former item for the positions of a list that the command has replaced."""
+        """Return the old item for the positions of a list that the command has replaced."""
         converters = converters_in(converter) if self._lacks_fields else ()
         if not (
             records := [each for each in converters if isinstance(each, Record) and each.foreign]
