@@ -163,7 +163,7 @@ def _verified_file(file: str, keys: Keyring) -> Iterator[tuple[str, Backup]]:
 @click.option(
     "--hold-timers",
     is_flag=True,
-    help="Run no timer, schedule, pass or job of a Durable class until `raft timers release`.",
+    help="Run no timers or other background work of a Durable class until `raft timers release`.",
 )
 @click.option("--check", is_flag=True, help="Only check that FILE is intact; restore nothing.")
 @click.argument("file", type=_FILE)
@@ -236,7 +236,7 @@ def _restore(
         message = f"Restored {found.path} as entry {index}: {describe_backup(found)}."
         with suppress(RaftError):
             if hold_timers or (await client.leader_status()).get("timers_held"):
-                message += " Timers and jobs are held until `raft timers release`."
+                message += " Timers and other background work are held until `raft timers release`."
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 

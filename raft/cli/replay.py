@@ -107,7 +107,7 @@ class _ReplayCommand(VerdictCommand):
 @click.option(
     "--migrate",
     is_flag=True,
-    help="Start at the newest snapshot, and try a migration or switch() after the last entry.",
+    help="Start at the newest snapshot, and try the version switch after the last entry.",
 )
 @click.option("--save", type=_FILE, help="Save the state after the last entry as this new backup.")
 @click.option("--record", type=_FILE, help="Write the results to this new file.")
@@ -137,7 +137,7 @@ def replay(**given: Any) -> None:
     \b
     Exit codes:
       0  the code replays the data, and no difference was found
-      1  a result or a state differs, a migration fails, or a node would stop
+      1  a result or a state differs, a version switch fails, or a node would stop
       3  the data, the recording, the query or the command line is invalid
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
     request = _Request(**given)

@@ -24,13 +24,13 @@ SHOWN: Final = 200
 
 _COMMAND: Final = (
     "This command is permanently lost on every node. A client that retries it gets an error, but "
-    "stop any program that would send it anew, such as a worker that gets its job again."
+    "stop any program that would send it anew, such as a worker that repeats its work."
 )
 _TIMER: Final = "This timer is paused until you run raft timers resume, or cancel it."
 _SWITCH: Final = (
     "The version switch does not happen. The leader tries it again once every node has been "
-    "restarted after the skip, so correct the code first. A switch with a migration waits for raft "
-    "upgrade finalize instead, or for the restore of a backup."
+    "restarted after the skip, so correct the code first. A switch that converts the data waits "
+    "for raft upgrade finalize instead, or for the restore of a backup."
 )
 CONSEQUENCES: Final = {
     "command": _COMMAND,

@@ -1,7 +1,7 @@
-"""Services that stop one after the other, so that a job that writes stops before its node.
+"""Services that stop one after the other, so that one that writes stops before its node.
 
 Twisted's `MultiService` stops all of its children at the same moment. The node would then refuse
-writes while jobs still have to record that they are done, and those jobs would run again.
+writes while tasks still have to record that they are done, and those tasks would run again.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class OrderedServices(MultiService):
         services = OrderedServices()
         services.setServiceParent(application)
         node.setServiceParent(services)
-        jobs.setServiceParent(services)   # stops first, while the node still takes writes
+        tasks.setServiceParent(services)  # stops first, while the node still takes writes
     """
 
     def __init__(self, patience_seconds: float = PATIENCE_SECONDS) -> None:

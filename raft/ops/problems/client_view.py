@@ -57,7 +57,7 @@ def seen_from_outside(
             remedy = RENEWAL if id in expired else (CLIENT_PORT_REMEDY, "")
             remedy = ROTATION if id in untrusted else remedy
             is_slow = any((each["kind"], each["node"]) == ("slow-call", id) for each in found)
-            wait = [("If it is in a slow call, such as a migration, wait for its end.", "")]
+            wait = [("If it is in a slow call, such as a version switch, wait for its end.", "")]
             steps = [*wait, remedy, again] if is_slow else [remedy, again]
             corrected.insert(0, OUTAGE.at(id, effect, *steps))
         elif id in expired and id not in explained:
