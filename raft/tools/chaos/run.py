@@ -293,10 +293,8 @@ class Run:
             stage.violated(f"the membership could not be restored: {error!r}")
 
     async def _fresh_write(self, phase: str, seconds: float) -> None:
-        generator = self.plan.generator
-        command = (
-            ["set", f"{phase}/healed", 1] if generator is None else generator(random.Random(phase))
-        )
+        generator, rng = self.plan.generator, random.Random(phase)
+        command = ["set", f"{phase}/healed", 1] if generator is None else generator(rng)
         try:
             await self._client.write(command, seconds)
         except (CommandError, CommandFailed, ResultDropped):

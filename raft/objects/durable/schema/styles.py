@@ -125,10 +125,9 @@ def as_seen_by(recorded: TypeSpec, exact: TypeSpec) -> TypeSpec:
             members.append(replace(each, style=Style("float")))
         elif each.kind != "any":
             members.append(each)
-    is_union = len(members) > 1 or recorded.recursive
-    return (
-        TypeSpec("union", tuple(members), recursive=recorded.recursive) if is_union else members[0]
-    )
+    if len(members) > 1 or recorded.recursive:
+        return TypeSpec("union", tuple(members), recursive=recorded.recursive)
+    return members[0]
 
 
 def _member_as_seen(recorded: TypeSpec, exact: TypeSpec) -> TypeSpec:
