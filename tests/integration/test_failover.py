@@ -87,7 +87,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_again_and_
 
 async def progress(cluster: ProcessCluster, crowd: ClientGroup) -> None:
     """Wait until each client has completed another operation; one of them only writes."""
-    done, before = crowd.notes.done, crowd.notes.done.copy()
+    done, before = crowd.records.done, crowd.records.done.copy()
 
     async def all_went_on() -> bool:
         return all(done[worker.name] > before[worker.name] for worker in crowd.workers)

@@ -151,7 +151,7 @@ def test_a_scan_is_prepared_while_a_snapshot_is_poured_back() -> None:
         pass
     for chunk in view:
         if not chunk:
-            assert values.prepare(POUR_KEYS) or values._keys._noted
+            assert values.prepare(POUR_KEYS) or values._keys._dirty
     assert len(list(values.starting("", None))) == 12_000
 
 
