@@ -390,7 +390,7 @@ def test_a_directory_that_changed_since_is_left_alone(three: dict[str, str]) -> 
         room.recover(made)
 
 
-def test_a_summary_of_a_damaged_directory_tells_which_entries_are_good(
+def test_a_survey_of_a_damaged_directory_tells_which_entries_are_good(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """sc-F28: on both sides of the damage, how far the log went, and what would help."""
