@@ -50,10 +50,10 @@ def test_whom_a_server_without_a_history_elects(
     """M9: who may have forgotten its vote helps no other that has nothing to lead (sc-M14)."""
     for last, granted in zip((FOUNDER, ELECTED), votes, strict=True):
         server = build("a", [1])
-        step(server, SetStanding(standing, founders=frozenset(founders)))
+        step(server, SetStanding(standing, initiators=frozenset(founders)))
         assert asked(server, last) == [granted] * 2
         empty = newcomer("d")
-        step(empty, SetStanding(standing, founders=frozenset(founders)))
+        step(empty, SetStanding(standing, initiators=frozenset(founders)))
         assert asked(empty, last) == [granted] * 2
 
 
