@@ -81,8 +81,8 @@ def test_it_shows_the_entry_and_skips_it(asked: Asked, capsys: pytest.CaptureFix
         'Entry 57 of term 3 is a command of 21 bytes: ["set", "poison", 1]',
         (
             "This command is permanently lost on every node. A client that retries it gets an "
-            "error, but stop any program that would send it anew, such as a worker that gets its "
-            "job again."
+            "error, but stop any program that would send it anew, such as a worker that repeats "
+            "its work."
         ),
         "Entry 57 is skipped, as recorded in entry 61. Restart the nodes without --hold.",
     ]
