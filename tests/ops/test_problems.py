@@ -173,7 +173,7 @@ def test_an_expired_certificate_is_named_though_its_node_cannot_tell() -> None:
 
 def test_a_leader_in_a_slow_call_is_not_blamed_on_the_firewall_first():
     slow = {"kind": "slow-call", "node": "c", "level": "warning"}
-    for found, word in (([slow], "migration"), ([], "firewall")):
+    for found, word in (([slow], "version switch"), ([], "firewall")):
         outage = seen_from_outside(found, ["a", "b"], {"c": "timed out"}, leaders=["c"])[0]
         assert word in outage["remedy"][0]["say"]
 
