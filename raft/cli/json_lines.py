@@ -79,7 +79,7 @@ def output_file(file: str) -> Iterator[IO[bytes]]:
         sys.stdout.buffer.flush()
         return
     if file.endswith("/"):
-        raise click.UsageError(f"{file} is no file name; to select keys, use --prefix")
+        raise click.UsageError(f"{file} is not a file name; to select keys, use --prefix")
     path = os.path.abspath(file)
     try:
         temporary, descriptor = open_partial(path)

@@ -208,7 +208,7 @@ def _await_vote(cluster: Cluster, id: str, wait_seconds: float, limit: float) ->
                 if role == "voter":
                     return
                 raise click.ClickException(
-                    f"the leader has cancelled the change, so {id} is no voter. The logs of "
+                    f"the leader has cancelled the change, so {id} is not a voter. The logs of "
                     f"{status['id']} and {id} say why; try again once that is corrected."
                 )
     raise click.ClickException("The change may still be in progress: see raft member list.")

@@ -123,7 +123,7 @@ class BackupTransfer:
         """Return whether the backup would be plain text, unasked, although a member encrypts."""
         if self.plain or self.keys.writing_id:
             return False
-        # The node's own keys are no default, since they may be lost with its host.
+        # The node's own keys are not a default, since they may be lost with its host.
         status: Any = as_mapping((await self.search.small(link, "Status", seconds))["status"])
         members = status.get("members") or ()
         return bool(status.get("encryption_key")) or any(each.get("encrypts") for each in members)

@@ -19,7 +19,7 @@ def declare(attribute: str, item: object) -> None:
 
 
 def hidden(kind: type, attribute: str) -> list[Any]:
-    """Return the items that `declare` has recorded for `kind`, and that are no member of a base."""
+    """Return the items that `declare` has recorded for `kind`, but that none of its bases has."""
     # The list is a copy, because another thread's first use of the class may add members to it.
     members = {id(each) for base in kind.__mro__ for each in [*vars(base).values()]}
     items = (each for base in kind.__mro__ for each in vars(base).get(attribute, ()))

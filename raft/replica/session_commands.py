@@ -3,7 +3,7 @@
 A program that resumes a session may give a number to another command than before its restart. That
 command must not be answered with the result of the old one, as if it had been applied.
 
-This is no replicated state. A snapshot may lack it for some or all of its results, and it
+This is not replicated state. A snapshot may lack it for some or all of its results, and it
 decides only what a caller is told.
 """
 

@@ -16,7 +16,7 @@ def without_full_collections(work: Callable[[], T]) -> T:
     """Call `work` while the garbage collector examines only young objects.
 
     That frees most cyclic garbage. A full collection of millions of rows would hold the GIL for too
-    long. This is no `contextmanager`, which cannot pass on an exception that is a frozen dataclass.
+    long. A `contextmanager` could not pass on an exception that is a frozen dataclass.
     """
     with FullCollectionPause():
         return work()

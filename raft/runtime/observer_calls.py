@@ -66,5 +66,5 @@ def call_observer(
         # The reactor of an `AsyncNode` runs it as a task, so that it can await asyncio's futures.
         result = getattr(reactor, "start_coroutine", Deferred.fromCoroutine)(result)
     if isinstance(result, Deferred):
-        # Only the application can have cancelled it, so that is no failure.
+        # Only the application can have cancelled it, so that is not a failure.
         result.addErrback(lambda failure: None if failure.check(CancelledError) else log(failure))

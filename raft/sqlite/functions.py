@@ -197,7 +197,7 @@ class Functions:
             self._refuse_the_present(given[at:])
         elif len(given) >= at:
             time = given[at] if len(given) > at else "now"
-            # This runs for each row of a table. A text before "A" is no word such as "now".
+            # This runs for each row of a table. A text before "A" is not a word such as "now".
             is_given = time < "A" if type(time) is str else type(time) is not bytes
             if not is_given or (len(given) > at + 1 and _names_zone(given[at + 1 :])):
                 given = *given[:at], *self._at_the_logs_date(name, given[at:])

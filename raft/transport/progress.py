@@ -21,7 +21,7 @@ from raft.transport.boxes import Box, encode_box
 REPORT_SECONDS: Final = 0.1
 """The interval of reports. It is well below the default election timeout, and a client's probes."""
 LEAST_BYTES: Final = 2 << 10
-"""Fewer bytes are no progress to a node, or a trickle could occupy it at no cost to the sender."""
+"""Fewer bytes are not progress to a node, or a trickle could occupy it at no cost to the sender."""
 
 PROGRESS: Final = b"Progress"
 

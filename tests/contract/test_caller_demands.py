@@ -121,7 +121,7 @@ def test_a_write_does_not_wait_for_a_bulk_write():
 @pytest.mark.parametrize(
     ("method", "text"),
     [
-        ("keep_in_an_attribute", "Library._last is no field"),
+        ("keep_in_an_attribute", "Library._last is not a field"),
         ("count_in_a_query", "only a command can change count"),
         ("lend_in_a_query", "only a command can change loans"),
     ],
@@ -142,7 +142,7 @@ class SetInTheClass(Durable):
 
 @pytest.mark.parametrize("kind", [SetInTheConstructor, SetInTheClass])
 def test_a_collection_that_is_no_field(kind):
-    with pytest.raises(errors.BadConfiguration, match="seen is no field"):
+    with pytest.raises(errors.BadConfiguration, match="seen is not a field"):
         InProcessCluster(kind, nodes=1)
 
 

@@ -25,7 +25,7 @@ PARTNERS = [
     ("ForTwisted(cluster)", "use a BlockingProxy"),
     ("ForTwisted(cluster.async_client())", "use an AsyncProxy"),
     ("ForTwisted(blocking.BlockingClient(ADDRESS))", "use a BlockingProxy"),
-    ("raft.RaftService(settings(), ForTwisted(client))", "a proxy is no state machine"),
+    ("raft.RaftService(settings(), ForTwisted(client))", "a proxy is not a state machine"),
     ("ForTwisted(co)", "needs a client or a node, not a Coordination"),
     ("ForAsyncio(blocking.BlockingClient(ADDRESS))", "use a BlockingProxy"),
     ("ForThreads(client)", "does not block"),

@@ -46,7 +46,7 @@ def transfer_leadership(
     if target is not None and target not in voters:
         names = ", ".join(sorted(server.configuration.voters))
         return fail(
-            BadConfiguration(f"{target!r} is no voter of this cluster; the voters are {names}")
+            BadConfiguration(f"{target!r} is not a voter of this cluster; the voters are {names}")
         )
     number = core.transfer(target)
     ended = core.transfers[number]

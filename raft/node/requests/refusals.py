@@ -59,7 +59,7 @@ def refusal(context: NodeContext, reason: Refusal) -> RaftError:
         case Refusal.TRANSFER_IN_PROGRESS:
             return NotAppended("the leadership is being transferred")
         case Refusal.NOT_A_VOTER:
-            return BadConfiguration("the target is no voter of this cluster")
+            return BadConfiguration("the target is not a voter of this cluster")
         case Refusal.NOT_EMPTY:
             return BadConfiguration("this node already has a log, so it belongs to a cluster")
         case Refusal.CHANGE_IN_PROGRESS:

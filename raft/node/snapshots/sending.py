@@ -2,7 +2,7 @@
 
 Flow control uses a window of bytes that the receiver acknowledges. A transfer resumes from the
 receiver's offset if it stalls (a chunk was lost, or the connection broke), or if that offset falls
-because the receiver restarted. Chunks that are still in flight are no stall, and the stall timeout
+because the receiver restarted. Chunks in flight do not count as a stall, and the stall timeout
 adapts to the receiver's speed, so that neither a slow link nor a slow receiver gets duplicates. An
 optional rate limit covers all transfers together, and waiting for it does not count as a stall. A
 failed transfer is retried after a backoff.

@@ -250,7 +250,7 @@ class Engines:
             commit_index=server.commit_index if self.pending.awaits_copy else None,
         )
         before, self.reports.engine = self.reports.engine, report
-        # Ordinary progress is no news.
+        # Ordinary progress is not news.
         if before is not None and not (self.is_paused or is_asked):
             before = replace(before, last_applied=report.last_applied)
         if report != before:

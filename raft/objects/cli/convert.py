@@ -63,7 +63,7 @@ def convert(
     except ValueError as error:
         raise click.ClickException(f"{machine} cannot be loaded: {error}") from error
     if not (isinstance(kind, type) and issubclass(kind, Durable)):
-        raise click.ClickException(f"{machine} is no class with the base class Durable")
+        raise click.ClickException(f"{machine} is not a class with the base class Durable")
     if backup:
         directories.convert_backup(*backup, kind, keys)
         click.echo(f"Saved {backup[1]}.")
@@ -73,7 +73,7 @@ def convert(
         return
     source, count = converted.source, converted.unverified_count
     if count and not allow_unverified:
-        # A restart is no remedy, since the nodes would record the results of an edited class too.
+        # A restart cannot help, since the nodes would record the results of an edited class too.
         raise click.ClickException(
             f"no node has recorded the results of the last {count} commands, as after a kill, a "
             "stop while timers ran, or txraft 0.1. No file was changed. Compare your code with "

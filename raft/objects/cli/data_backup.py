@@ -45,7 +45,9 @@ class BackupData:
             for _ in chunks:
                 pass
         if not is_durable:
-            raise self._error("this is no backup of a Durable class; restore it into a new cluster")
+            raise self._error(
+                "this is not a backup of a Durable class; restore it into a new cluster"
+            )
         parts = recorded_in(self._store[TYPES].get(b"")).fields
         # A present field wins over a deleted one of the same name.
         ordered = sorted(parts.items(), key=lambda pair: not pair[1].absent)
@@ -126,7 +128,9 @@ class BackupData:
                     given = [given]
                 content = keys.encoder(spec)(_typed_key(spec, given))
                 return keys.prefix_of(content) if is_prefix else content
-        raise self._error(f"{text} is no {'prefix of a key' if is_prefix else 'key'} like {spec}")
+        raise self._error(
+            f"{text} is not a {'prefix of a key' if is_prefix else 'key'} like {spec}"
+        )
 
 
 def _typed_key(spec: TypeSpec, given: Any) -> Any:

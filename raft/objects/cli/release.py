@@ -219,9 +219,9 @@ def _described(name: str, worker_names: Sequence[str]) -> tuple[Description, Ser
     for at, worker in zip(worker_names, workers, strict=True):
         if not isinstance(worker, Worker) or not worker._queues:
             raise _Unreadable(
-                f"{at} is no Worker with handlers; name the one that `raft worker` runs"
+                f"{at} is not a Worker with handlers; name the one that `raft worker` runs"
             )
-    no_class = _Unreadable(f"{name} is no Durable class; name the one that the nodes run")
+    no_class = _Unreadable(f"{name} is not a Durable class; name the one that the nodes run")
     if not callable(make) or (
         isinstance(make, type) and (not issubclass(make, Durable) or issubclass(make, Remote))
     ):

@@ -126,7 +126,7 @@ def _load(name: str) -> Worker:
         ) from error
     if not isinstance(found := getattr(module, variable, None), Worker):
         raise click.ClickException(
-            f"{name} is no Worker; name a variable such as `worker = raft.worker.Worker()`"
+            f"{name} is not a Worker; name a variable such as `worker = raft.worker.Worker()`"
         )
     return found
 

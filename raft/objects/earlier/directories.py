@@ -81,9 +81,9 @@ def replay(
     """Compute the state for all `paths`, and change nothing. Return None if none needs that.
 
     Raises:
-        BadConfiguration: the directories are no majority of one cluster, or the class that `make`
-            instantiates does not give the recorded results. Unless `allows_exceptions`, it must not
-            raise where no result is recorded, since it may have succeeded on the nodes.
+        BadConfiguration: the directories are not a majority of one cluster, or the class from
+            `make` does not give the recorded results. Unless `allows_exceptions`, it must not raise
+            where no result is recorded, since it may have succeeded on the nodes.
     """
     with ExitStack() as stack:
         logs = [stack.enter_context(stopped_log(path, keys, converts=True)) for path in paths]
@@ -176,7 +176,7 @@ def _most_recent(logs: Sequence[StoppedLog]) -> StoppedLog:
     if not disaster.would_elect(best.summary, summaries):
         voters = ", ".join(sorted(best.summary.configuration.voters))
         raise BadConfiguration(
-            f"these directories are no majority of the voters {voters}, so they may lack "
+            f"these directories are not a majority of the voters {voters}, so they may lack "
             "acknowledged writes; name those of all nodes. If the other nodes are converted "
             "already, let these join again with empty directories. If a majority is lost for good, "
             "first run `raft recover`"
@@ -356,7 +356,7 @@ def convert_backup(old: str, new: str, make: Callable[[], Any], keys: Keyring) -
         meta = SnapshotMeta(found.index, found.term, Configuration(), 0, *state)
         if not is_former(meta, ()):
             raise BadConfiguration(
-                f"{old} is no backup of a Replicated or Coordinated class; restore it as it is"
+                f"{old} is not a backup of a Replicated or Coordinated class; restore it as it is"
             )
         with _running_class():
             former = FormerReplica(make())

@@ -58,7 +58,7 @@ class StateField:
     field: Field
     default: Any
     is_hidden: bool
-    """Whether this is one of the timers' fields, whose changes are no new revision."""
+    """Whether this is one of the timers' fields, whose changes are not a new revision."""
 
     @property
     def is_table(self) -> bool:

@@ -51,7 +51,7 @@ def _check(annotation: Any, variables: _Variables, outer: tuple[Any, ...]) -> No
 
 
 class _Member(NamedTuple):
-    """A type that is no union and no other name for a type, in the context of its use."""
+    """A type that is neither a union nor another name for a type, in the context of its use."""
 
     type: Any
     has_limits: bool

@@ -158,7 +158,7 @@ class Description(Struct, omit_defaults=True):
         words = ["", *re.findall(f"[][,|]|{_WORD}", text)[::-1]]
         found = self._union(words, depth)
         if words != [""]:
-            raise ValueError(f"{text!r} is no type")
+            raise ValueError(f"{text!r} is not a type")
         return found
 
     def parts(self, members: dict[str, Member], depth: int = 0) -> dict[str, Part]:
@@ -234,7 +234,9 @@ def read(content: bytes) -> Description:
             return found
     except (ValueError, TypeError, IndexError, OverflowError, RecursionError) as error:
         why = TOO_DEEP if isinstance(error, RecursionError) else error
-        text = f"it is no description of a release ({why}); write it with `raft release describe`"
+        text = (
+            f"it is not a description of a release ({why}); write it with `raft release describe`"
+        )
         raise ValueError(text) from None
     raise ValueError(
         f"it has format {number}, and this txraft reads up to {FORMAT}; upgrade txraft"

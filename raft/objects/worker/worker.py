@@ -130,7 +130,7 @@ def _is_bypassed(function: Any, is_direct: bool, registered: list[Any]) -> bool:
 
     Unless `is_direct`, a decorator of the application has registered it, and may return anything.
     """
-    # The qualified name of a local function or a method is no name of its module.
+    # The qualified name of a local function or a method is not a name of its module.
     outer = getattr(inspect.getmodule(function), getattr(function, "__qualname__", ""), function)
     # `handler(queue)(decorator(function))` leaves the name to the function within.
     is_within = inspect.unwrap(function, stop=partial(is_, outer)) is outer

@@ -213,7 +213,7 @@ def _moved(_: Status, member: MemberStatus) -> Iterator[Problem]:
             "Clients and the other nodes look for it at its registered address, and may lose it.",
             ("If that is still right, as behind a proxy, put it into the node's [advertise].", ""),
             (
-                "If it has moved, and is no copy of a host that still runs, register that:",
+                "If it has moved, and is not a copy of a host that still runs, register that:",
                 shlex.join(["raft", "member", "move", id, *map(readable, filter(None, addresses))]),
             ),
         )

@@ -1,7 +1,7 @@
 """The attributes of a state machine that may be state. Reading them runs none of its code.
 
 An attribute is state, unless its class names it in `transient_attributes`, or it changes between
-commands. Objects of a process are no state: code, loggers, locks, connections and services.
+commands. Objects of a process are not state: code, loggers, locks, connections and services.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         by_name: the columns. A place without any value has an empty one.
         keys: the keys of dicts that name a place.
-        transient: the places that are no state, and the names that the state machine declares so.
+        transient: the places that are not state, and the names that the state machine declares so.
         mentions: how often the code mentions each field; see `words_of`.
     """
 

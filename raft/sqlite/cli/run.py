@@ -114,7 +114,7 @@ def _parameter(kind: str, word: str) -> Any:
         if kind != "number":
             return word if kind == "text" else value_from_json(word)
         if not _NUMBER.fullmatch(text := word.strip()):
-            raise ValueError("that is no number")
+            raise ValueError("that is not a number")
         return int(text) if text.lstrip("+-").isdecimal() else finite_float(text)
     except (ValueError, RecursionError) as error:
         raise click.UsageError(f"--{kind} is {word[:60]!r}; {error}") from None

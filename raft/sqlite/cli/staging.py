@@ -249,7 +249,7 @@ def _check_integrity(database: sqlite3.Connection, name: str) -> None:
     check = "PRAGMA integrity_check(1)"
     ((verdict,),) = database.execute(check).fetchall()
     if verdict != "ok":
-        # Another version of SQLite may have computed other entries, which is no damage.
+        # Another version of SQLite may have computed other entries, which is not damage.
         try:
             for index in computed_indexes.computed_indexes(database.execute):
                 computed_indexes.rebuild(database.execute, index)

@@ -86,7 +86,7 @@ def name(number: int) -> str:
 
 
 def number_of(filename: str) -> int | None:
-    """Return the segment number in a file name, or None if it is no segment."""
+    """Return the segment number in a file name, or None if it is not a segment."""
     matched = _NAME.fullmatch(filename)
     return int(matched[1]) if matched else None
 

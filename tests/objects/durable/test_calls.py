@@ -169,7 +169,7 @@ def test_arguments_and_results_have_a_form_in_json():
         ([], "give the arguments as a dict"),
         ({}, r"echo\(\) needs the argument order"),
         ({"order": BODY, "oder": 1}, "has no argument oder"),
-        ({"order": BODY | {"id": "x"}}, "order.id: this string is no valid UUID"),
+        ({"order": BODY | {"id": "x"}}, "order.id: this string is not a valid UUID"),
         ({"order": BODY | {"blob": "?"}}, "order.blob: expected bytes in base64"),
         ({"order": BODY | {"blub": 1}}, "Order has no field blub"),
         ({"order": BODY | {"by_number": {"x": True}}}, r"order.by_number\[...\]: expected int"),

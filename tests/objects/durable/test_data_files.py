@@ -96,7 +96,7 @@ def test_a_backup_answers_as_its_cluster_did(raft, cluster, monkeypatch):
     assert answers("--backup=saved") == expected
     assert "its fields are" in raft("scan", "seats", "--backup=saved", code=1)
     assert "has no row 1" in raft("get", "places", "1", "--backup=saved", code=1)
-    assert "is no key like" in raft("get", "log", "1", "--backup=saved", code=1)
+    assert "is not a key like" in raft("get", "log", "1", "--backup=saved", code=1)
 
 
 def test_an_encrypted_backup_needs_its_key(raft, cluster):
@@ -117,4 +117,4 @@ def test_a_damaged_or_foreign_backup_is_refused(raft, cluster):
     assert "use an older one" in raft("tables", "--backup=cut", code=1)
     with InProcessCluster(nodes=1) as other:
         save(other, "other")
-    assert "no backup of a Durable class" in raft("tables", "--backup=other", code=1)
+    assert "not a backup of a Durable class" in raft("tables", "--backup=other", code=1)

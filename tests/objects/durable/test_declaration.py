@@ -112,7 +112,7 @@ class App(Durable):
 )
 def test_a_change_of_an_attribute_that_is_no_field_fails_and_is_undone(code, name):
     release = Release(LOCAL)
-    assert f"App.{name} is no field, and is not stored; declare it" in release.failure(code)
+    assert f"App.{name} is not a field, and is not stored; declare it" in release.failure(code)
     assert release.see("self.count, self._seen, self.prices") == (0, set(), {"a": [1]})
 
 
@@ -136,9 +136,9 @@ def test_a_query_cannot_assign(code):
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        ("items = []", "App.items is no field"),
-        ("def __init__(self): self._seats = Table()", "App._seats is no field"),
-        ("_ids = itertools.count()", "App._ids is no field"),
+        ("items = []", "App.items is not a field"),
+        ("def __init__(self): self._seats = Table()", "App._seats is not a field"),
+        ("_ids = itertools.count()", "App._ids is not a field"),
         ("total: int", "the default of App.total: it has no value in a new cluster; give it a"),
         ("total: int = None", "the default of App.total: expected int, got None"),
         ("seats: Table", "App.seats: a table needs the types of its keys and rows"),

@@ -159,7 +159,7 @@ def test_a_new_required_field_waits_until_the_pending_jobs_are_done(shop, has_sn
     shop.write(["buy"])
     if has_snapshot:
         shop.run(shop.nodes["n1"].take_snapshot())
-    with pytest.raises(BadConfiguration, match=r"queue 'jobs' is no valid Charge: value\.card"):
+    with pytest.raises(BadConfiguration, match=r"queue 'jobs' is not a valid Charge: value\.card"):
         shop.edit(*edit)
     shop.taken(None)
     shop.edit(*edit)

@@ -371,7 +371,7 @@ def test_data_whose_migration_was_deleted_is_refused(first):
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        ("self.totl = '5'", "App.totl is no field"),
+        ("self.totl = '5'", "App.totl is not a field"),
         ("return (each for each in self.prices)", "TypeError"),
         ("raise SystemExit", "SystemExit"),
         ("raise dataclass(frozen=True)(type('Frozen', (Exception,), {}))()", "Frozen"),

@@ -111,7 +111,7 @@ def test_the_marks_keep_their_format_and_plain_readers_do_not_see_them():
 
 @pytest.mark.parametrize("mark", ["$converted", "$carried", "$u", "$x"])
 def test_json_cannot_forge_a_mark(mark):
-    with pytest.raises(CommandError, match="is no field"):
+    with pytest.raises(CommandError, match="is not a field"):
         Release(source(ESCAPED)).write(["save", {"key": 1, "row": {"text": "<", mark: "\x01"}}])
 
 
@@ -186,7 +186,7 @@ def test_the_loaded_values_are_in_the_list_that_earlier_releases_ignore():
     operation = next(it for it in release.machine.served.operations if it.name == "save")
     row = operation.plain((1, release.proxy.find(1)), {})["row"]
     assert row == {"name": "a", "$defaults": [b"\x81\xa4plan\xa4free"]}
-    with pytest.raises(CommandError, match="defaults is no field"):
+    with pytest.raises(CommandError, match="defaults is not a field"):
         release.write(["save", {"key": 1, "row": {"$defaults": [b"\x81"]}}])
 
 

@@ -225,13 +225,13 @@ def test_an_equal_value_of_another_class_comes_back_as_annotated(hint, given, fo
         ("Decimal", "0.1", "]: expected Decimal, got float"),
         ("date", "datetime(2030, 1, 2, 3)", "]: this datetime would come back as a date"),
         ("Color", "'red'", "]: this str would come back as a Color"),
-        ("Color", "'RED'", "]: it is no member of Color; its values are 'red', "),
-        ("Literal['a']", "'b'", "]: it is no member of Literal['a']"),
+        ("Color", "'RED'", "]: it is not a member of Color; its values are 'red', "),
+        ("Literal['a']", "'b'", "]: it is not a member of Literal['a']"),
         ("Loose", "Loose({'price': Decimal(1)})", "].meta.price: this Decimal would come back as"),
         ("Any", "[object()]", "][0]: a object is not a plain value; annotate its type"),
         ("Any", "{1}", "]: this set would come back as a list"),
         ("Any", "Item('a')", "]: this Item would come back as a dict"),
-        ("Options", "{'size': 1, 'sise': 2}", "]: sise is no field of Options"),
+        ("Options", "{'size': 1, 'sise': 2}", "]: sise is not a field of Options"),
         ("Options", "{}", "].size: it is missing"),
         ("tuple[int, int]", "(1, 2, 3)", "got 3 items"),
         ("defaultdict[str, int]", "defaultdict(lambda: 5)", "use a dict and its get()"),
@@ -239,7 +239,7 @@ def test_an_equal_value_of_another_class_comes_back_as_annotated(hint, given, fo
         ("Any", "eval('[' * 150 + ']' * 150)", "nests deeper than 128 levels"),
         ("Annotated[int, Meta(ge=0)]", "-1", "]: Expected `int` >= 0"),
         ("Open", "Open(more=uuid4())", "]: the extra field more would not come back"),
-        ("Open", "(o := Open(), setattr(o, '_secret', 1))[0]", "]: _secret is no field of Open"),
+        ("Open", "(o := Open(), setattr(o, '_secret', 1))[0]", "]: _secret is not a field of Open"),
     ],
 )
 def test_any_other_value_fails_a_command_a_query_and_a_call_with_its_place(hint, code, text):
@@ -299,7 +299,7 @@ def test_the_order_of_a_dict_is_part_of_its_value():
 
 def test_a_misspelt_attribute_of_a_row_fails_the_command():
     release = release_for("Item").do("self.rows[1] = Item('a')")
-    assert "nmae is no field of Item" in release.failure("self.rows[1].nmae = 'b'")
+    assert "nmae is not a field of Item" in release.failure("self.rows[1].nmae = 'b'")
 
 
 @pytest.mark.parametrize(
@@ -372,7 +372,7 @@ def test_a_record_that_inherits_from_a_built_in_type_is_refused(base):
 
 def test_an_attribute_that_an_undecorated_subclass_of_a_record_adds_fails_the_command():
     release = Release(f"{CLASSES}class Row(Item):\n    total: int = 0{APP.format('Row')}")
-    assert "total is no field of Row" in release.failure(
+    assert "total is not a field of Row" in release.failure(
         "self.rows[1] = it = Row('a'); it.total = 1"
     )
 

@@ -169,7 +169,7 @@ def test_types_that_can_be_read_but_not_compared_exit_with_2(raft, depth):
     [
         (None, "No such file"),
         ("", "write it with `raft release describe`"),
-        ("[]", "no description of a release"),
+        ("[]", "not a description of a release"),
         ('{"format": 4}', "it has format 4, and this txraft reads up to 3; upgrade txraft"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "B"}}}', "'B' is not"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "list["}}}', "no desc"),
@@ -191,9 +191,9 @@ def test_a_file_that_cannot_be_read_exits_with_2(raft, content, reason):
         (["no_such_module:App"], "cannot import no_such_module"),
         (["faulty_shop:App"], "faulty_shop.py:2: division by zero"),
         (["json:App"], "the module json has no App"),
-        (["json:JSONDecoder"], "is no Durable class"),
+        (["json:JSONDecoder"], "is not a Durable class"),
         (["json:loads"], "if it needs arguments, name a function"),
-        (["json:loads", "--worker", "json:dumps"], "json:dumps is no Worker"),
+        (["json:loads", "--worker", "json:dumps"], "json:dumps is not a Worker"),
     ],
 )
 def test_code_that_cannot_be_read_exits_with_2(raft, words, reason):

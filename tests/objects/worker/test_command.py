@@ -65,7 +65,7 @@ def test_a_worker_with_a_hung_job_exits_and_an_admin_purges_its_queue(tmp_path, 
     [
         ("app.py", "is not MODULE:NAME"),
         ("no_such_module:worker", "install it"),
-        ("tests.objects.worker.app:App", "is no Worker"),
+        ("tests.objects.worker.app:App", "is not a Worker"),
     ],
 )
 def test_a_wrong_name_is_refused(name, text, capsys, monkeypatch):

@@ -253,7 +253,7 @@ class Answer(UnknownFields):
                     _sent_defaults.add((converter.cls, name))
                 report_once(
                     f"A caller gets the default of {path_of(converter, name)}, because this "
-                    "release lacks that field, and the result is no stored record that has it; "
+                    "release lacks that field, and the result is not a stored record that has it; "
                     "deploy the same release on the nodes and the caller"
                 )
             else:

@@ -172,7 +172,7 @@ class Field:
         try:
             found = self.key_of(content)
         except (LookupError, OverflowError, ValueError):
-            raise ValueTypeError(f"it is no valid key like {self.key_spec}") from None
+            raise ValueTypeError(f"it is not a valid key like {self.key_spec}") from None
         check.compare(key, found)
         check.encoded(self.key_converter, key)
         return content

@@ -20,7 +20,7 @@ _ERRORS: Final = (AttributeError, NameError, SyntaxError, TypeError)
 
 
 class Member(NamedTuple):
-    """A type that is no union and no other name for a type, with its constraints."""
+    """A type that is neither a union nor another name for a type, with its constraints."""
 
     hint: Any
     limits: tuple[object, ...] = ()

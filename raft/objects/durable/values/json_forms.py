@@ -1,7 +1,7 @@
 """Values as JSON, for HTTP and the command line.
 
-Bytes are in base64, and "inf", "-inf" and "nan" stand for those floats. A key that is no string is
-its own JSON text. Fields have their present names.
+Bytes are in base64, and "inf", "-inf" and "nan" stand for those floats. A key that is not a string
+is its own JSON text. Fields have their present names.
 """
 
 from __future__ import annotations

@@ -177,7 +177,9 @@ def encoder(spec: TypeSpec) -> Callable[[Any], bytes]:
         try:
             return encode(key)
         except (ArithmeticError, TypeError, ValueError):
-            raise ValueTypeError(f"this {type(key).__name__} is no valid key like {spec}") from None
+            raise ValueTypeError(
+                f"this {type(key).__name__} is not a valid key like {spec}"
+            ) from None
 
     def of_int(key: Any) -> bytes:
         if type(key) is int and key.bit_length() < 64:
@@ -272,7 +274,7 @@ def _part(content: bytes, at: int) -> tuple[Any, int]:
         return struct.unpack(">d", bits)[0], at + 8
     if letter == b"n":
         return _decimal_at(content, at)
-    raise ValueError("these bytes are no key")
+    raise ValueError("these bytes are not a key")
 
 
 def _number_between_ints(content: bytes, at: int) -> tuple[Any, int]:

@@ -192,7 +192,7 @@ class Record(Converter):
     def _no_field(self, names: Any) -> ValueTypeError:
         name = min(map(str, names), default="UNSET")[:100]
         return ValueTypeError(
-            f"{name} is no field of {self.cls.__name__}", "declare it, or use a property"
+            f"{name} is not a field of {self.cls.__name__}", "declare it, or use a property"
         )
 
     def _mark_argument(self, value: Any, plain: dict[str, Any], how: Dumping) -> None:
