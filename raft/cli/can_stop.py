@@ -106,6 +106,10 @@ def _start_obstacle(status: Mapping[str, Any]) -> str:
         return "its certificate has expired"
     if status.get("directory_lost") or own.get("directory_lost"):
         return "its data directory was deleted or moved"
+    # Different versions of SQLite can cause a divergence too, and only further restarts end it.
+    engines = {each.get("engine") for each in status["members"]} - {None, ""}
+    if status.get("disputed") and len(engines) < 2:
+        return "the nodes' data differ, and no majority agrees"
     return "its log is damaged" if own.get("log_damaged") else ""
 
 

@@ -69,6 +69,22 @@ def test_a_voter_that_lags_and_a_change_of_members_forbid_a_stop():
         assert can_stop.reason_to_keep(rows, id) == "the members are being changed"
 
 
+@pytest.mark.parametrize(("engine", "stoppable_count"), [("3.40.1", 0), ("3.54.0", 3)])
+def test_a_divergence_forbids_a_stop_unless_an_upgrade_of_sqlite_may_end_it(
+    engine, stoppable_count
+):
+    with InProcessCluster(Adder) as cluster:
+        cluster.advance(3)
+        rows = rows_of(cluster)
+    for row in rows:
+        row.status["disputed"] = [["n1"], ["n2"], ["n3"]]
+        for member in row.status["members"]:
+            member["engine"] = engine if member["id"] == "n1" else "3.40.1"
+    reasons = [can_stop.reason_to_keep(rows, row.id) for row in rows]
+    assert reasons.count("") == stoppable_count
+    assert all("the nodes' data differ" in each for each in reasons if each)
+
+
 def test_what_no_wait_can_change_fails_at_once():
     with InProcessCluster(Adder, nodes=1) as cluster:
         with pytest.raises(NotFound, match="members are n1"):
