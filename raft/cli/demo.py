@@ -47,7 +47,7 @@ SAMPLES: Final = ("SNOWMAN", "GREEK SMALL LETTER PI", "LATIN SMALL LETTER E WITH
 
 
 class Story:
-    """Prints the demo's narration, with styles and progress bars only if the output is a terminal."""
+    """Prints the demo's narration. It has styles and progress bars only on a terminal."""
 
     def __init__(self) -> None:
         """Write to the standard output."""

@@ -69,7 +69,7 @@ def test_the_advice_to_skip_names_the_option_that_it_needs(logged_errors):
     with Deployment(type("Strict", (Parser,), {"stop_on_error": True}), nodes=1) as cluster:
         cluster.nodes["n1"].write("{").addErrback(lambda _: None)
         cluster.advance(1)
-        assert "with --hold and run raft skip" in str(cluster.failures()["n1"])
+        assert "for a NodeProcess) and run raft skip" in str(cluster.failures()["n1"])
     logged_errors.flush()
 
 

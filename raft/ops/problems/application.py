@@ -36,7 +36,10 @@ def _failed_command(status: Status) -> Iterator[Problem]:
             "",
             f"The latest of {status.failed_command_count:,} is {status.failed_command}. What such "
             "a command has changed before its exception stays changed, on all nodes.",
-            ("Check the data that the command has touched. `raft log show` lists it.", ""),
+            (
+                "Get the command with a client's get_entry(), and check the data that it touched.",
+                "",
+            ),
             (
                 (
                     "Let apply() check a command first, and raise CommandError for a bad one. That "

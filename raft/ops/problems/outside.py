@@ -77,6 +77,7 @@ def _no_cluster(status: Status, id: str) -> Problem:
     return NO_CLUSTER.at(
         id,
         "It is waiting to be added to a cluster, and serves no clients.",
+        ("If it was a member, check its data_directory, and that the volume is mounted.", ""),
         ("If a member is running, let it join through that:", join_command(status, id, id)),
         (f"If all members are lost, there is nothing to join; follow {LOST_HOSTS}.", ""),
     )

@@ -368,7 +368,7 @@ def test_no_migration_of_two_steps_is_silently_wrong(edits, first):
 
 def test_a_further_row_does_not_hide_that_a_constructor_ignores_a_field():
     """pydantic takes the field only under its alias, and only the further row gives that."""
-    assert "would reset pin" in outcome(World("aliased"), ["collect", "replace"])
+    assert "would reset pin" in outcome(World("aliased"), ["collect and shift", "add"])
 
 
 RECIPES = ["changes"], ["changes", "edit all"], ["changes and keys"]

@@ -172,7 +172,10 @@ def test_types_that_can_be_read_but_not_compared_exit_with_2(raft, depth):
         ("[]", "not a description of a release"),
         ('{"format": 4}', "it has format 4, and this txraft reads up to 3; upgrade txraft"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "B"}}}', "'B' is not"),
-        ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "list["}}}', "no desc"),
+        (
+            '{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "list["}}}',
+            "not a desc",
+        ),
     ],
 )
 def test_a_file_that_cannot_be_read_exits_with_2(raft, content, reason):
