@@ -11,6 +11,7 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
+from itertools import islice
 from types import (
     BuiltinFunctionType,
     FunctionType,
@@ -206,7 +207,23 @@ class OutsideChanges:
         """Add the attributes to `names` that have changed since `settle`."""
         if (now := self._now()) != (before := self._marks):
             # A list compares by identity first, so NaN equals itself.
-            self.names.update(at for at in now | before if [now.get(at)] != [before.get(at)])
+            changed = (at for at in now | before if [now.get(at)] != [before.get(at)])
+            values = own_fields(self._machine)
+            self.names.update(
+                at for at in changed if not _was_looked_up(values.get(at), before.get(at))
+            )
+
+
+def _was_looked_up(value: Any, mark: Any) -> bool:
+    """Return whether a dict has only gained empty containers since it had `mark`.
+
+    A query does that to real state with `setdefault(key, [])`, so it is not a sign of a cache.
+    """
+    if type(value) is not dict or type(mark) is not tuple or mark[0] != id(value):
+        return False
+    added_count = len(value) - (mark[1] if type(mark[1]) is int else len(mark[1]))
+    added = [*islice(reversed(value.values()), max(0, added_count))]
+    return bool(added) and all(container_size(each) == 0 for each in added)
 
 
 def _mark(value: Any) -> object:
