@@ -187,12 +187,14 @@ class OutsideChanges:
 
     Attributes:
         names: the attributes found so far.
+        looked_up: the dicts that have only gained empty containers, and so may still be state.
     """
 
     def __init__(self, machine: object) -> None:
         """Begin to watch `machine`."""
         self._machine = machine
         self.names: set[str] = set()
+        self.looked_up: set[str] = set()
         self.settle()
 
     def _now(self) -> dict[str, object]:
@@ -209,9 +211,9 @@ class OutsideChanges:
             # A list compares by identity first, so NaN equals itself.
             changed = (at for at in now | before if [now.get(at)] != [before.get(at)])
             values = own_fields(self._machine)
-            self.names.update(
-                at for at in changed if not _was_looked_up(values.get(at), before.get(at))
-            )
+            for name in changed:
+                is_look_up = _was_looked_up(values.get(name), before.get(name))
+                (self.looked_up if is_look_up else self.names).add(name)
 
 
 def _was_looked_up(value: Any, mark: Any) -> bool:
