@@ -13,7 +13,7 @@ from tests.objects.durable.releases import Release
 from tests.objects.durable.test_migrations import migrating
 
 SHOP = """
-MAPS = dict, list
+MAPS, Map = (dict, list), collections.abc.Mapping
 class Rank(enum.IntEnum):
     LOW = 1; HIGH = 2
 class State(enum.Enum):
@@ -132,6 +132,7 @@ DICT_TESTS = [
     ROWS % "{'note': str(isinstance(row, collections.abc.Mapping))}",
     "match next(iter(self.former('orders')))[1]:\n            case dict(): pass",
     ROWS % "{'note': str(isinstance(row.lines[0], MAPS))}",
+    ROWS % "{'note': str(isinstance(row.lines[0], Map))}",
     # The interpreter has specialized the call by the time that it gets a record.
     "[isinstance(it, dict) for it in [*range(999), next(iter(self.former('orders')))[1]]]",
 ]
@@ -442,9 +443,24 @@ def test_a_member_that_is_gone_does_not_silently_differ_from_its_value(expressio
     first = Release(PAID).do("self.plans[1] = Plan.GOLD")
     gone = PAID[: PAID.index("class App")] if is_deleted else '; GOLD = "gold"'
     edits, body = (gone, "", "int, Plan", "int, str"), "convert_rows(self.plans, lambda it: %s)"
-    with pytest.raises(SwitchFailed, match="use its `name`, or its stored `value`"):
+    with pytest.raises(SwitchFailed, match=r"lacks the member Plan\.GOLD, so .* is ambiguous"):
         second(first, edits, body % f"str({expression})")
-    assert second(first, edits, body % "it.value").see("self.plans[1]") == "gold"
+    grouped = "[each.value for each in Counter([it, it])][0]"
+    assert second(first, edits, body % grouped).see("self.plans[1]") == "gold"
+
+
+def test_a_further_row_may_have_defaults_if_its_model_takes_fields_by_name():
+    source = """
+class User(pydantic.BaseModel, populate_by_name=True):
+    login_count: int = pydantic.Field(0, alias="loginCount")
+class App(Durable):
+    users: Table[int, User]
+"""
+    first = Release(source).do("self.users[1] = User(loginCount=3)")
+    body = """former = list(self.former('users')); self.users.clear()
+        for key, row in former: self.users[key] = User(**row)
+        self.users[9] = User()"""
+    assert second(first, (), body).see("[it.login_count for it in self.users.values()]") == [3, 0]
 
 
 def test_a_replay_shows_changed_new_and_lost_rows(first):

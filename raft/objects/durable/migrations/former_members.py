@@ -212,7 +212,7 @@ class FormerMember(FormerValue):
         """
         former = self._raft_enum
         is_kept = self._raft_real.name in former.own_values
-        return not (former.is_data or is_kept or (former.own and former.shape.kind == "flag"))
+        return not (former.is_data or is_kept or (former.own and former.spec.kind == "flag"))
 
     def _raft_refuse_as_value(self, what: str) -> None:
         if self._raft_was_value:

@@ -107,10 +107,10 @@ class PresentCode:
     @cached_property
     def dict_tests(self) -> set[tuple[CodeType, int]]:
         """The instructions with which the migration may test whether a value is a dict."""
-        names = {"dict", "Mapping", "MutableMapping"}
+        names = {"dict", "Dict", "Mapping", "MutableMapping"}
         for name, value in self.reachable.variables:
             with suppress(TypeError):
-                if type(value) in (type, tuple, UnionType) and issubclass(dict, value):
+                if issubclass(type(value), type | tuple | UnionType) and issubclass(dict, value):
                     names.add(name)
         return {place for each in self._called for place in class_tests(each.__code__, names)}
 
