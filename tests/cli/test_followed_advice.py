@@ -235,7 +235,7 @@ def test_a_database_that_was_copied_into_a_node_is_moved_out_and_loaded(raft, se
     node = serve("sqlite").node("node1")
     stop(node)
     files = filter(Path.is_file, node.data_directory.rglob("*"))
-    (path,) = (each for each in files if each.read_bytes().startswith(b"SQLite"))
+    (path,) = (each for each in files if each.read_bytes().startswith(b"SQLite format"))
     for each in path.parent.glob(f"{path.name}*"):
         each.unlink()
     with closing(sqlite3.connect(path)) as own:

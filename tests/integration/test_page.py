@@ -204,7 +204,7 @@ def test_every_problem_is_shown_and_names_stay_text(shared: ProcessCluster) -> N
             sees(page, "#verdict", chronicle.state["problems"][0]["title"])
             page.click("#more summary")
             sees(page, "#groups", "Cluster id")
-            sees(page, "#cluster", name)
+            sees(page, "#cluster", PROBLEMS[kind][0].get("cluster", name))
             assert page.locator("img").count() == 0
             assert not {"undefined", "NaN", "null"} & set(page.inner_text("body").split())
             if kind == "diverged":
