@@ -218,8 +218,8 @@ def test_workers_are_compared_with_those_of_another_checkout(tmp_path: Path) -> 
     script = str(ROOT / "benchmarks/peers/workers.py")
     output = output_of([script, "--rounds=1", "--jobs=10", f"--against={other}"], tmp_path)
     assert output.count("ratio") == 3
-    # These are three nodes, the worker and four producers.
-    assert len(list(tmp_path.glob("process-*"))) == 8
+    # These are three nodes, the worker, its child that renews the lease, and four producers.
+    assert len(list(tmp_path.glob("process-*"))) == 9
 
 
 def test_no_benchmark_is_without_a_test() -> None:
