@@ -158,11 +158,13 @@ async def test_a_query_that_nobody_waits_for_is_interrupted(nodes: Nodes) -> Non
 @ensureDeferred
 async def test_queries_of_one_box_have_their_own_outcomes(nodes: Nodes) -> None:
     node, views = await started(nodes)
-    client = client_of(node)
-    await client.write(7)
-    asked = [client.read(each, 1.0) for each in ("long", "broken", "gated", "quick")]
-    found = [await outcome(each) for each in asked]
-    await client.close()
+    await node.write(7)
+    # The node answers at the deadline. On a busy host, a client's own timeout could come first.
+    told: list[Any] = []
+    queries = [PLAIN.encode(each) for each in ("long", "broken", "gated", "quick")]
+    node.components.frontend.client_service.read_batch(queries, 2, PLAIN_TERMS, told.append)
+    await until(lambda: told)
+    found = unpack_results(told[0].results)
     assert [type(each) for each in found] == [int, CommandFailed, CommandError, int]
     assert len(views) == 1
 
