@@ -98,8 +98,8 @@ def test_requests_do_not_retry_without_a_leader(raft_cluster):
     other = next(id for id, it in raft_cluster.nodes.items() if it is not node)
     raft_cluster.crash(other)
     raft_cluster.until(lambda: node.leader() is None)
-    read, tries = node.components.frontend.reads.read, []
-    node.components.frontend.reads = SimpleNamespace(
+    read, tries = node.components.frontend.routing.reads.read, []
+    node.components.frontend.routing.reads = SimpleNamespace(
         read=lambda *terms: tries.append(1) or read(*terms)
     )
     reads = [node.read(["page"], 60, retry=True) for _ in range(1000)]
