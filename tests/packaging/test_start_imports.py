@@ -60,7 +60,11 @@ SLOW = {
     ],
 )
 def test_a_blocking_client_imports_no_slow_module_that_few_calls_need(module, slow):
-    program = f"import sys; old = {{*sys.modules}}; import {module}; print(*{{*sys.modules}} - old)"
+    # From Python 3.15 on, `traceback` imports `pathlib`.
+    program = (
+        "import sys, traceback; old = {*sys.modules}\n"
+        f"import {module}; print(*{{*sys.modules}} - old)"
+    )
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
     assert "raft.blocking.client" in loaded
     assert sorted(slow.intersection(loaded)) == []
