@@ -138,7 +138,7 @@ def test_a_follower_a_snapshot_behind_catches_up_under_load_by_one_snapshot() ->
             wire.isolate(behind.id)
             world.callLater(2.5, wire.heal)
         underway = leader.snapshots.sending
-        if underway.is_busy:
+        if underway.indexes:
             arrived = behind.snapshots.receiving.received_bytes(leader.id)
             held = max(held, chunks.offsets[-1] - arrived if arrived else 0)
         if behind.applied >= leader.applied - 20:
