@@ -156,7 +156,9 @@ def test_the_advice_on_sql(raft, serve):
 
     numbers = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {})"
     slow = f'sql run "{numbers.format(1_000_000)} SELECT max(x) FROM c" --timeout'
-    assert "1000000" in follow(raft, f"{slow} 0.1", "--timeout", f"{slow} 60")
+    # On a busy host, the client's own timeout can come before the node's refusal.
+    until(lambda: "--timeout" in raft(f"{slow} 0.1", fails=True))
+    assert "1000000" in raft(f"{slow} 60")
 
 
 @pytest.mark.deep
