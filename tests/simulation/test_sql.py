@@ -32,6 +32,6 @@ def test_the_machine_agrees_with_sqlite_and_nodes_with_each_other(
 def test_an_injected_fault_is_found(
     monkeypatch: pytest.MonkeyPatch, name: str, fault: object, kind: str
 ) -> None:
-    monkeypatch.setattr(f"raft.machines.sqlite.{name}", fault)
+    monkeypatch.setattr(f"raft.sqlite.{name}", fault)
     findings = filter(None, (run_seed(seed, Counter()) for seed in range(20)))
     assert kind in next(findings).args[0]
