@@ -18,6 +18,7 @@ from raft.node.health.memory import Memory
 from raft.node.health.outages import Outages
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
+from raft.node.health.space import Space
 from raft.node.health.voter_links import VoterLinks
 from raft.node.parts.shared import Shared
 from raft.transport.server.listener import ClientListener
@@ -59,6 +60,7 @@ class Health:
         self.measurements = Measurements(pending.writes.commit_seconds, syncs, log.saves.sizes)
         self.links = VoterLinks(context, reports)
         self.memory = Memory(context, pending, reports.quotas)
+        self.space = Space(context, shared.replication.snapshots.policy)
         self.idle_time = IdleTime(context, log.encoding, reports)
         self.tls_condition: Callable[[], dict[str, Any]] = dict if tls is None else tls.condition
 

@@ -104,6 +104,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     slow_call: Annotated[
         SlowCall | None, _REPORTED("A slow call that is running, or that ended in the last minute.")
     ] = None
+    low_disk: Annotated[bool, _REPORTED("Whether its disk is nearly full.")] = False
     low_memory: Annotated[bool, _REPORTED("Whether it is short of memory.")] = False
     log_damaged: Annotated[bool, _REPORTED("Whether its log is damaged.")] = False
     log_repairing: Annotated[
