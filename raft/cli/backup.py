@@ -24,6 +24,7 @@ from raft.cli.waiting import waiting
 from raft.client import RaftClient
 from raft.errors import BadConfiguration, OutcomeUnknown, RaftError, Timeout, WouldReplace
 from raft.formats.backup_file import Backup, verify
+from raft.formats.restore_consent import RestoreConsent
 from raft.security.keys import NO_KEYS, Keyring
 
 WAIT_SECONDS = 60.0
@@ -94,36 +95,6 @@ def backup(
     return 0
 
 
-def _check_source(found: Backup, source: str) -> None:
-    """Refuse a backup that is not of the cluster that --from-cluster names."""
-    if source not in filter(None, (found.meta.cluster, found.meta.cluster_id)):
-        raise click.ClickException(
-            f"{found.path} is a backup of the cluster {_source_of(found)}, not of {source}; "
-            "nothing was done"
-        )
-
-
-def _source_of(found: Backup) -> str:
-    return printable(found.meta.cluster or found.meta.cluster_id)
-
-
-def _refuse_if_foreign(cluster: Cluster, found: Backup, wait_seconds: float) -> None:
-    """Refuse to replace data with another cluster's backup, since the address may be a mistake."""
-    with waiting("a node", wait_seconds, cluster), cluster.connect() as client:
-        status = client.status(timeout=wait_seconds)
-        if not status.get("cluster_id"):
-            status = client.leader_status(timeout=wait_seconds)
-    # Names may be equal by accident, so the ids decide. A recovery appends to the id.
-    if len({str(it).partition("+")[0] for it in (status["cluster_id"], found.meta.cluster_id)}) > 1:
-        theirs = describe_cluster(found.meta.cluster, found.meta.cluster_id)
-        ours = describe_cluster(str(status.get("cluster") or ""), str(status["cluster_id"]))
-        raise click.ClickException(
-            f"{found.path} is a backup of another cluster: it is of {theirs}, and this is {ours}. "
-            "Check the file and the address. If you do mean to replace this cluster's data with "
-            f"it, give --from-cluster {_source_of(found)}"
-        )
-
-
 def _verify(file: str, keys: Keyring, as_json: bool) -> int:
     with interruptible(), opened_stream(file, is_output=False) as stream:
         found = verify_content(stream or file, keys)
@@ -161,6 +132,9 @@ def _verified_file(file: str, keys: Keyring) -> Iterator[tuple[str, Backup]]:
     help="With --replace, accept a backup of the other cluster that has this name or id.",
 )
 @click.option(
+    "--plain", is_flag=True, help="Let nodes without encryption store an encrypted backup's data."
+)
+@click.option(
     "--hold-timers",
     is_flag=True,
     help="Run no timers or other background work of a Durable class until `raft timers release`.",
@@ -175,6 +149,7 @@ def restore(
     wait_seconds: float,
     replace: bool,
     source: str | None,
+    plain: bool,
     hold_timers: bool,
     check: bool,
     yes: bool,
@@ -192,15 +167,12 @@ def restore(
     if check:
         return _verify(file, keys, as_json)
     with _verified_file(file, keys) as (path, found):
-        if source is not None:
-            _check_source(found, source)
         if replace:
-            if source is None:
-                _refuse_if_foreign(cluster, found, wait_seconds)
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)
-        return _restore(cluster, path, found, keys, wait_seconds, replace, hold_timers, as_json)
+        allowed = RestoreConsent(replace, source, plain)
+        return _restore(cluster, path, found, keys, wait_seconds, allowed, hold_timers, as_json)
 
 
 def _restore(
@@ -209,7 +181,7 @@ def _restore(
     found: Backup,
     keys: Keyring,
     wait_seconds: float,
-    replace: bool,
+    allowed: RestoreConsent,
     hold_timers: bool,
     as_json: bool,
 ) -> int:
@@ -219,14 +191,16 @@ def _restore(
                 index = await client.restore(
                     path,
                     wait_seconds,
-                    replace=replace,
+                    replace=allowed.replace,
+                    from_cluster=allowed.from_cluster,
+                    plain=allowed.plain,
                     hold_timers=hold_timers,
                     progress=done,
                     keys=keys,
                 )
-        except WouldReplace as error:
+        except (WouldReplace, BadConfiguration) as error:
             hint = str(error.args[0]).replace("allow it with replace", "allow it with --replace")
-            raise click.ClickException(f"nothing was restored: {hint}") from error
+            raise click.ClickException(printable(f"nothing was restored: {hint}")) from error
         except (Timeout, OutcomeUnknown) as error:
             if isinstance(error, Timeout) and not error.appended:
                 raise

@@ -13,7 +13,7 @@ from typing import Any, Final
 from attrs import frozen
 from twisted.logger import Logger
 
-from raft.client.cluster_requests import timed
+from raft.client.cluster_requests import ClusterRequests, timed
 from raft.client.links import Link, Remaining
 from raft.client.search import NodeSearch, as_mapping
 from raft.errors import (
@@ -28,6 +28,7 @@ from raft.errors import (
     cause_of,
 )
 from raft.formats.backup_file import Backup, BackupReader, BackupWriter, chunks, decode_meta, verify
+from raft.formats.restore_consent import RestoreConsent
 from raft.security.keys import Keyring
 
 CHUNK_SECONDS: Final = 30.0
@@ -158,9 +159,15 @@ class BackupTransfer:
             arguments["to"] = source.server
         return await link.request(request, seconds, **arguments)
 
-    async def restore(self, remaining: Remaining, replace: bool) -> int:
+    async def restore(
+        self, remaining: Remaining, cluster: ClusterRequests, consent: RestoreConsent
+    ) -> int:
         """See `RaftClient.restore`."""
         found: Backup = await self.search.links.in_thread(verify, self.path, self.keys)
+        with consent.checking(found, await cluster.leader_status(remaining)) as replace:
+            return await self._send(remaining, found, replace)
+
+    async def _send(self, remaining: Remaining, found: Backup, replace: bool) -> int:
         id = secrets.token_bytes(ID_BYTES)
 
         async def step(link: Link, seconds: float) -> int:
@@ -181,7 +188,7 @@ class BackupTransfer:
         with BackupReader.open(self.path, self.keys) as reader:
             meta = reader.meta_bytes
             begin = "BeginHeldRestore" if self.hold_timers else "BeginRestore"
-            await link.request(begin, seconds, id=id, meta=meta, replace=bool(replace))
+            await link.request(begin, seconds, id=id, meta=meta, replace=replace)
             content, offset = chunks(reader, RESTORE_CHUNK_BYTES), 0
             while chunk := await self.search.links.in_thread(next, content, b""):
                 await timed(link, "RestorePiece", CHUNK_SECONDS, id=id, offset=offset, piece=chunk)

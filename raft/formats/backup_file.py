@@ -29,6 +29,7 @@ Meta has these keys; a reader ignores others:
     server_id        the node that provided the backup
     taken_at         by that node's clock, in seconds since 1970
     cluster          the cluster's name; missing if it is not known
+    encrypts         true if that node encrypted its own files; otherwise missing
 """
 
 from __future__ import annotations
@@ -75,6 +76,7 @@ class BackupMeta(msgspec.Struct, frozen=True):
         server_id: the id of the node that provided the backup.
         taken_at: when it was taken, by that node's wall clock, in seconds since 1970.
         cluster: the name of the cluster; empty if it is not known.
+        encrypts: whether the node that provided the backup encrypted its own files.
     """
 
     cluster_id: str
@@ -86,6 +88,7 @@ class BackupMeta(msgspec.Struct, frozen=True):
     server_id: str = ""
     taken_at: _Number = 0
     cluster: str = ""
+    encrypts: bool = False
 
 
 _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
@@ -94,8 +97,9 @@ _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
 def encode_meta(meta: BackupMeta) -> bytes:
     """Encode `meta` for a backup's header."""
     fields = msgspec.structs.asdict(meta)
-    if not meta.cluster:
-        del fields["cluster"]
+    for optional in "cluster", "encrypts":
+        if not fields[optional]:
+            del fields[optional]
     return msgspec.msgpack.encode(fields)
 
 

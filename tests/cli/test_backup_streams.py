@@ -288,3 +288,16 @@ async def test_the_backup_of_another_cluster_needs_the_name_of_that_one(node, tm
     assert await node.read(["get", "order"]) == "paid"
     await shell(node, f"raft restore ../other --replace --from-cluster {name}")
     assert await node.read(["get", "order"]) is None
+
+
+@pytest.mark.integration
+@pytest_twisted.ensureDeferred
+async def test_an_encrypted_backup_needs_an_option_to_become_plain_text(node, tmp_path, key_file):
+    with closing(InProcessCluster(KeyValueStore, nodes=1)) as other:
+        other.run(other.client().write(["set", "password", "secret"]))
+        other.run(other.client().backup(str(tmp_path / "other"), keys=Keyring((KEY,))))
+    script = f"raft restore ../other --replace --from-cluster test --encryption-keys {key_file}"
+    assert "allow plain text with --plain" in str((await shell(node, script)).stderr)
+    assert await node.read(["get", "password"]) is None
+    assert (await shell(node, f"{script} --plain")).returncode == 0
+    assert await node.read(["get", "password"]) == "secret"

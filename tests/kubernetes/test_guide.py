@@ -128,8 +128,7 @@ def test_volumes_outlive_the_release_and_a_backup_outlives_the_volumes(operator)
     operator.awaits_bootstrap()
     operator.run("helm uninstall raft --wait")
     operator.follow("apply")
-    assert "--from-cluster orders" in operator.attempt(BLOCKS["restore"]).stdout
-    operator.run(f"{BLOCKS['restore'].strip()} --from-cluster orders")
+    operator.run(BLOCKS["restore"])
     operator.start_writer()
     operator.sees_all_writes(may_have_failed=True)
     assert operator.leader()["cluster_id"] != id

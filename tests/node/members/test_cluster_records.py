@@ -109,7 +109,6 @@ async def test_a_member_with_another_name_is_reported(tmp_path, start):
 @pytest_twisted.ensureDeferred
 async def test_the_status_and_a_backup_name_the_cluster(tmp_path, start, capsys):
     await start(file := init(tmp_path / "orders")).when_ready()
-    await start(other := init(tmp_path / "staging")).when_ready()
 
     async def said(code, *words):
         capsys.readouterr()
@@ -118,9 +117,6 @@ async def test_the_status_and_a_backup_name_the_cluster(tmp_path, start, capsys)
 
     assert "\nCluster: orders (id " in await said(0, "status", "-c", file)
     assert "cluster orders (id " in await said(0, "backup", tmp_path / "saved", "-c", file)
-    restore = "restore", tmp_path / "saved", "-c", other, "--replace", "--yes"
-    assert "give --from-cluster orders" in await said(1, *restore, "--cluster", "staging")
-    assert "orders, not of sales" in await said(1, *restore, "--from-cluster", "sales")
     assert run(["init", str(tmp_path / "new"), "--join", "2", "--cluster", "staging"]) == 0
     address = make_node(file).basics.advertised_client_address
     join = "join", "-c", tmp_path / "new/node2.toml", "-e", address
