@@ -94,9 +94,12 @@ def snapshot(
                 waiting(f"the snapshot of {id}", wait_seconds),
                 progress(f"Snapshot of {printable(id)}"),
             ):
-                index = None if error else client.take_snapshot(server, wait_seconds)
-                if free_log and index is not None:
-                    index = _free_log(client, server, index, wait_seconds)
+                if free_log and (rows[id].status or {}).get("storage_full"):
+                    # Such a node stores no further entry, so it keeps only one snapshot instead.
+                    index = client._free_log(server, wait_seconds)
+                elif not error:
+                    index = client.take_snapshot(server, wait_seconds)
+                    index = _free_log(client, server, index, wait_seconds) if free_log else index
         except RaftError as failure:
             error = cause_of(failure)
         nodes.append({"id": id, "snapshot_index": index, "error": error})

@@ -284,6 +284,16 @@ class SQLiteDatabase:
         remove_leftovers(self.path)
         return found
 
+    def _undo_batch(self) -> list[tuple[bytes, bytes]]:
+        """See `IPreviewingStateMachine`."""
+        if _open(self._database).in_transaction:
+            self._own("ROLLBACK")
+        self._known.clear()
+        self._done.clear()
+        self._noted_version = versions.LAST_SHARED
+        self._index_without_keys = self._postponed_index = -1
+        return self._own(_READ_NOTES, [WRITER_KEY, *VERSION_KEYS.values()])
+
     def _connect(self) -> None:
         database = self._database = _connection(self.path)
         database.execute("PRAGMA journal_mode = WAL")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from twisted.internet.defer import Deferred, DeferredList, gatherResults
 
 from raft.client import RaftClient
 from raft.codec import PLAIN
-from raft.errors import StorageFull
+from raft.errors import StorageFull, Timeout
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.processes import ProcessCluster
 from raft.transport.client.dialling import dial
@@ -39,6 +40,15 @@ class Mounts:
         options = f"size={size_bytes},mode=0700".encode()
         if self._library.mount(b"tmpfs", os.fsencode(path), b"tmpfs", 0, options) != 0:
             pytest.skip(f"no file system may be mounted: {os.strerror(ctypes.get_errno())}")
+        self._mounted.append(path)
+
+    def mount_ext4(self, path: Path, size_bytes: int) -> None:
+        path.mkdir(mode=0o700)
+        image = path.with_suffix(".image")
+        script = 'truncate -s "$1" "$2" && mkfs.ext4 -q "$2" && mount -o loop "$2" "$3"'
+        arguments = ["sh", "-c", script, "sh", str(size_bytes), image, path]
+        if (done := subprocess.run(arguments, capture_output=True, text=True)).returncode:
+            pytest.skip(f"no image may be mounted: {done.stderr}")
         self._mounted.append(path)
 
     def unmount(self) -> None:
@@ -163,6 +173,51 @@ async def test_nodes_start_on_a_disk_without_a_byte_left(
         await cluster.start()
         assert await client.read(["get", "k"], 10.0) == 1
     await cluster.wait_until_equal()
+
+
+@pytest.mark.parametrize("kind", ["tmpfs", pytest.param("ext4", marks=pytest.mark.deep)])
+@pytest.mark.deadline(120)
+@pytest_twisted.ensureDeferred
+async def test_a_database_on_a_full_disk_answers_reads_restarts_and_resumes(
+    kind: str,
+    mounts: Mounts,
+    make_cluster: Callable[..., ProcessCluster],
+    connect: Callable[..., RaftClient],
+) -> None:
+    """D4: the database gets the space of the log's spare, and keeps each row exactly once."""
+    cluster = make_cluster(size=1, machine="sqlite", settings={"segment_bytes": 4 << 20})
+    (node,) = cluster.nodes.values()
+    (mounts.mount if kind == "tmpfs" else mounts.mount_ext4)(node.data_directory, 32 << 20)
+    ballast = node.data_directory / "ballast"
+    await cluster.start()
+    client, count = connect(cluster), 0
+    insert = ["execute", "INSERT INTO t VALUES (zeroblob(300000))"]
+    await client.write(["execute", "CREATE TABLE t (b)"], 20.0)
+
+    async def has_spare() -> bool:
+        return len([*node.data_directory.glob("log-*.wal")]) > 1
+
+    async def stored() -> int:
+        return (await client.read(["query", "SELECT count(*) FROM t"], 20.0))["rows"][0][0]
+
+    await cluster.until(has_spare, 20.0, "the node prepares no segment")
+    fill_up(ballast)
+    with contextlib.suppress(StorageFull, Timeout):
+        while count < 50:
+            await client.write(insert, 2.0)
+            count += 1
+    assert await stored() == count
+    assert 0 < count < 50
+    # Another program takes the rest, and also the `-shm` file, which a clean stop deletes.
+    cluster.kill(node.id)
+    for name in node.data_directory.glob("machine/*-shm"):
+        name.unlink()
+    fill_up(node.data_directory / "more")
+    await cluster.start()
+    assert await stored() == count
+    ballast.unlink()
+    await client.write(insert, 20.0)
+    assert await stored() == count + 1
 
 
 def fill_up(path: Path) -> None:

@@ -273,6 +273,28 @@ def full_disk(script):
     script.append(3, 1000)
 
 
+def lends_the_spare(script):
+    """The spare is exchanged for a small one, which is used, and later for a usual one."""
+    script.vote(1)
+    script.append(3, 900)
+    # A small spare of the usual test segment would have no room for a frame.
+    script.writer.segment_size_bytes = 4 * SEGMENT_BYTES
+    script.tidy()
+    for term in (2, 3):
+        with script.writer.lending():
+            script.disk.capacity_bytes = script.disk.used_bytes + 100
+        script.tidy()
+        assert (script.writer.full, script.writer.spare.size_bytes) == (True, SEGMENT_BYTES // 2)
+        script.vote(term)
+        if term == 2:
+            script.append(1, 700)
+            assert script.writer.spare is None
+        script.disk.capacity_bytes = None
+        script.tidy()
+        assert (script.writer.full, script.writer.spare.size_bytes) == (False, 4 * SEGMENT_BYTES)
+    script.append(2, 700)
+
+
 def abandoned_snapshots(script):
     script.vote(1)
     script.append(4, 100)
@@ -379,6 +401,7 @@ SCENARIOS = [
     abandoned_snapshots,
     bootstraps,
     upgrades_and_restores,
+    lends_the_spare,
 ]
 
 

@@ -22,6 +22,7 @@ from tests.storage.crashes import (
     enumerate_crashes,
     fail_everywhere,
     full_disk,
+    lends_the_spare,
     recovered,
     rolls,
     wanders,
@@ -107,7 +108,7 @@ def test_a_whole_run_enumerates_enough_states():
     assert len(SCENARIOS) >= 12
 
 
-@pytest.mark.parametrize("scenario", [rolls, compaction])
+@pytest.mark.parametrize("scenario", [rolls, compaction, lends_the_spare])
 def test_a_process_that_died_leaves_names_that_are_not_yet_on_disk(scenario, count_states):
     """D5, sc-F4: the next process builds on what it sees, and then power is lost."""
     count_states(die_everywhere(scenario), 1)

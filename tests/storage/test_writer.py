@@ -60,6 +60,73 @@ def writer():
     return made
 
 
+def with_spare(segment_bytes=1 << 17):
+    made = opened(SimulatedDisk(), segment_bytes)
+    made.write([(0, HardState(1), None, 0, 0, b"")])
+    while made.tidy():
+        pass
+    return made
+
+
+def test_each_loan_leaves_a_smaller_spare_until_there_is_none():
+    writer, sizes = with_spare(), []
+    for _ in range(4):
+        with writer.lending():
+            sizes.append(writer.spare and writer.spare.size_bytes)
+    assert (sizes, writer.full) == ([1 << 14, 1 << 11, None, None], True)
+
+
+def test_a_frame_that_exceeds_a_small_spare_waits_for_space():
+    writer, waits = with_spare(), []
+    writer.write(entries(120_000))
+    with writer.lending():
+        writer.files.capacity_bytes = writer.files.used_bytes
+
+    def wait_for_space():
+        waits.append(writer.full)
+        writer.files.capacity_bytes = None
+        return True
+
+    writer.wait_for_space = wait_for_space
+    writer.write(entries(20_000, start=2))
+    assert (waits, found(writer).next_index) == ([True], 3)
+
+
+@pytest.mark.parametrize("steps", [0, 1])
+def test_no_frame_goes_into_a_small_spare_that_is_or_will_be_replaced(steps):
+    """The replacement has failed after its rename, or has only begun."""
+    writer = with_spare()
+    writer.write(entries(125_000))
+    with writer.lending():
+        pass
+
+    def no_descriptor(call, number):
+        if call == "sync_directory":
+            raise OSError(errno.EMFILE, "Too many open files")
+
+    writer.files.fault = None if steps else no_descriptor
+    while writer.tidy() and not steps:
+        pass
+    writer.files.fault = None
+    writer.write(entries(9000, start=2))
+    while writer.tidy():
+        pass
+    assert found(writer).next_index == 3
+
+
+@pytest.mark.parametrize(("is_full", "previous"), [(False, 1), (True, 2)])
+def test_a_repeated_mark_gives_up_the_previous_snapshot_only_on_a_full_disk(
+    writer, is_full, previous
+):
+    writer.write(entries(100, 100))
+    writer.full = is_full
+    for index in (1, 2):
+        writer.write_mark(MarkSave(0, index, 1, True, index + 1))
+    assert writer.segment_index.mark.previous == 1
+    writer.write_mark(MarkSave(0, 2, 1, True, 3))
+    assert found(writer).mark.previous == previous
+
+
 def test_what_was_queued_is_one_frame_as_far_as_it_fits():
     """D1: one sync for as many saves as fit into a quarter of a segment."""
     quarter = 1 << 14
@@ -246,7 +313,7 @@ def test_zeros_are_written_beforehand_where_frames_are_small(monkeypatch, sizes,
     """They make the sync of a small frame cheaper; a large value would be written twice."""
     told = []
     writer = opened(SimulatedDisk(), 256 * LARGE_FRAME_BYTES)
-    monkeypatch.setattr(segments, "prepare", lambda *how: iter(told.append(how[-1]) or [None]))
+    monkeypatch.setattr(segments, "prepare", lambda *how: iter(told.append(how[5]) or [None]))
     for save in entries(*sizes):
         writer.write([save])
     writer.tidy()

@@ -6,7 +6,6 @@ failed [RULES D4], so a small disk, or a file system that reports wrong numbers,
 
 from __future__ import annotations
 
-import shutil
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -14,7 +13,6 @@ from attrs import define
 from twisted.logger import Logger
 
 from raft.node.context import NodeContext
-from raft.storage.files import RealFiles
 
 _log = Logger()
 
@@ -23,18 +21,6 @@ LOW_BYTES: Final = 1 << 30
 """Space is low if less than both this and `LOW_SHARE` of the disk is free."""
 MARGIN: Final = 1.1
 """The warning ends only at this multiple of the threshold, so that it does not come and go."""
-
-
-def free_and_total_bytes(context: NodeContext) -> tuple[int, int] | tuple[None, None]:
-    """Return the free space and the size of the disk that has the node's log, if they are known."""
-    # A simulated disk, or an application's own storage, is not the disk of the data directory.
-    if isinstance(getattr(context.storage, "files", None), RealFiles):
-        with suppress(OSError):
-            usage = shutil.disk_usage(context.settings.data_directory)
-            # A file system without a fixed size, such as ramfs, reports 0.
-            if usage.total:
-                return usage.free, usage.total
-    return None, None
 
 
 class _SnapshotSizes(Protocol):
@@ -60,7 +46,7 @@ class Space:
 
     def check(self) -> None:
         """Update `is_low`, and log a warning when the space has become low."""
-        free_bytes, total_bytes = free_and_total_bytes(self.context)
+        free_bytes, total_bytes = self.context.free_and_total_bytes
         if free_bytes is None or total_bytes is None:
             self.is_low = False
             return

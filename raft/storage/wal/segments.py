@@ -32,7 +32,7 @@ import os
 import re
 import secrets
 import struct
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 from attrs import define, field
 from zlib_ng.zlib_ng import crc32
@@ -166,12 +166,14 @@ def prepare(
     size_bytes: int,
     incarnation: int,
     fills: bool = True,
+    before_rename: Callable[[], object] = lambda: None,
 ) -> Generator[None, None, Segment]:
     """Create segment `number` in steps, as a generator that returns the open segment.
 
     Each step costs about as much as writing one MiB. A full disk is detected here, before anything
     depends on the space [RULES D4]. If a step fails, the file is removed. Without `fills`, zeros
-    are written only if the file system cannot preallocate space.
+    are written only if the file system cannot preallocate space. `before_rename` is called once
+    the file is complete, and can remove an earlier file of its name.
     """
     temporary = os.path.join(directory, TEMPORARY_NAME)
     path = os.path.join(directory, name(number))
@@ -192,6 +194,7 @@ def prepare(
         header = encode_header(segment_id, number, incarnation, size_bytes, cipher)
         write_all(files, fd, [header], 0)
         sync(files, fd)
+        before_rename()
         files.rename(temporary, path)
         files.sync_directory(directory)
     except BaseException:

@@ -6,12 +6,16 @@ those share one fsync (group commit).
 A `LogWriter` is synchronous and belongs to one thread at a time: first the thread that recovers the
 log, then the writer thread. Readers in other threads synchronize with it through `lock`, which
 guards the segment index. The lock is held only briefly, never during a write or an fsync.
+
+The exception is `lending`, which another thread may call. It changes only the spare segment, and
+`_spare_lock` keeps the writer thread away from that segment meanwhile.
 """
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager
 from threading import Lock
 
 from attrs import define, field, frozen
@@ -51,6 +55,9 @@ LARGE_FRAME_BYTES = 128 * 1024
 LARGE_ENTRY_BYTES = 8 * 1024
 """Large frames of such entries are not kept in the page cache."""
 RECENT_FRAMES = 16
+REDUCTION = 8
+"""Each time that the spare segment is lent, its replacement is smaller by this factor."""
+SMALLEST_SPARE_BYTES = 2 * HEADER_BLOCK_BYTES
 
 Save = tuple[int, HardState | None, int | None, int, int, bytes]
 """(ticket, hard state, truncate from, start, end, records): `IStorage.save`'s arguments."""
@@ -115,6 +122,7 @@ class LogWriter:
     _owes_sync: bool = False
     """Whether the directory still needs an fsync after the deletion of a segment."""
     _preparing: Generator[None, None, Segment] | None = None
+    _spare_lock: Lock = field(factory=Lock, init=False)
 
     def __attrs_post_init__(self) -> None:
         """Create the reader, and arrange for a new segment if the encryption key has changed."""
@@ -198,7 +206,8 @@ class LogWriter:
         """Durably record that the snapshot in `save` is in effect, in a frame of its own.
 
         Without `save.keep_log`, this also discards all entries. A snapshot older than the current
-        one is ignored.
+        one is ignored. If the current one is marked again on a full disk, the log gives up the
+        previous snapshot and the entries since, because an operator has asked for their space.
         """
         before = self.segment_index.mark
         if before is not None and save.index < before.index:
@@ -208,7 +217,8 @@ class LogWriter:
         else:
             previous = 0
             if before is not None:
-                previous = before.index if before.index < save.index else before.previous
+                is_replaced = before.index < save.index or self.full
+                previous = before.index if is_replaced else before.previous
             mark = Mark(save.index, save.term, max(save.keep_from, 1), previous)
         if save.keep_log and save.index >= self.segment_index.next_index:
             raise InvariantViolated(
@@ -243,8 +253,9 @@ class LogWriter:
         try:
             if removes:
                 self._remove_oldest()
-            elif self.spare is None:
-                self._prepare()
+            elif self.needs_spare:
+                with self._spare_lock:
+                    self._prepare()
         except MISSING:
             # The directory is being deleted. To stop now could end the last copy of the state.
             return False
@@ -262,6 +273,53 @@ class LogWriter:
         self.full = True
         self.full_because = error.strerror or str(error)
 
+    @property
+    def needs_spare(self) -> bool:
+        """Whether the spare segment is missing, or is the small one that `lending` has left."""
+        spare = self.spare
+        return spare is None or spare.size_bytes <= self.segment_size_bytes // REDUCTION
+
+    @contextmanager
+    def lending(self) -> Iterator[None]:
+        """Give most of the spare segment's space to the state machine, and count as `full`.
+
+        A smaller spare keeps room for votes, and for the next time. After the block, `tidy` brings
+        the usual spare back as soon as there is space for it [RULES D4].
+        """
+        with self._spare_lock:
+            self._record_full(OSError(errno.ENOSPC, "the database has needed its space"))
+            if self.spare is not None or self._preparing is not None:
+                size_bytes = self.spare.size_bytes if self.spare else self.segment_size_bytes
+                self._cancel_preparing()
+                self._remove_spare()
+                self.files.sync_directory(self.directory)
+                self._prepare_small(min(size_bytes, self.segment_size_bytes) // REDUCTION)
+            yield
+
+    def _prepare_small(self, size_bytes: int) -> None:
+        if size_bytes < SMALLEST_SPARE_BYTES:
+            return
+        steps = self._steps(size_bytes)
+        try:
+            while True:
+                next(steps)
+        except StopIteration as done:
+            self.spare = done.value
+        except OSError as error:
+            if error.errno not in FULL:
+                raise
+
+    def _remove_spare(self) -> None:
+        spare, self.spare = self.spare, None
+        if spare is not None:
+            segments.close_fd(self.files, spare)
+            self.files.unlink(spare.path)
+
+    def _cancel_preparing(self) -> None:
+        steps, self._preparing = self._preparing, None
+        if steps is not None:
+            steps.close()
+
     def _close_older(self) -> bool:
         with self.lock:
             return self.reader.close_older()
@@ -269,7 +327,7 @@ class LogWriter:
     @property
     def untidy(self) -> bool:
         """Whether housekeeping is due: a spare segment is missing, or an old one is obsolete."""
-        return self.spare is None or self.segment_index.removable
+        return self.needs_spare or self.segment_index.removable
 
     @property
     def pressed(self) -> bool:
@@ -287,15 +345,32 @@ class LogWriter:
         If there is no spare, one is prepared first, which may block while the disk is full. The
         segment's first frame is written too, with the hard state and the latest snapshot mark.
         """
-        while self.spare is None:
-            try:
-                self._prepare()
-            except OSError as error:
-                if error.errno not in NO_SPACE and not isinstance(error, MISSING):
-                    raise
-                self._record_full(error)
-                if not self.wait_for_space():
-                    raise
+        while True:
+            with self._spare_lock:
+                try:
+                    spare = self._spare_for(size_bytes)
+                except OSError as error:
+                    if error.errno not in NO_SPACE and not isinstance(error, MISSING):
+                        raise
+                    self._record_full(lack := error)
+                else:
+                    self._begin(spare, size_bytes)
+                    return
+            if not self.wait_for_space():
+                raise lack
+
+    def _spare_for(self, size_bytes: int) -> Segment:
+        """Return the spare segment, which is first prepared if there is none for such a frame."""
+        # Enlarging a small spare on a full disk would fail the log, whereas preparing one waits.
+        while (spare := self.spare) is None or (
+            self.needs_spare and size_bytes > spare.size_bytes - SMALLEST_SPARE_BYTES
+        ):
+            self._prepare()
+        # An unfinished replacement of a small spare has its number, and would overwrite it.
+        self._cancel_preparing()
+        return spare
+
+    def _begin(self, spare: Segment, size_bytes: int) -> None:
         # Later checks look at the next segment, and would miss that this one was just deleted.
         self.check_lost()
         term = self.term_at(self.segment_index.next_index - 1)
@@ -306,20 +381,19 @@ class LogWriter:
         if self.segment_index.mark is not None:
             opening.append(encode_mark(self.segment_index.mark, How.REPEATED))
         needed = HEADER_BLOCK_BYTES + sum(map(len, opening)) + self.added_bytes + size_bytes
-        segments.extend(self.files, self.spare, needed + 2 * frames.HEADER_BYTES)
+        segments.extend(self.files, spare, needed + 2 * frames.HEADER_BYTES)
         with self.lock:
             if self.segment_index.segments:
                 self.reader.retire(self.segment)
-            self.segment_index.open_segment(self.spare)
+            self.segment_index.open_segment(spare)
         self.spare = None
         self.offset = HEADER_BLOCK_BYTES
         self._write_frame(opening)
 
     def close(self) -> None:
         """Close all files; remove the segment that was being prepared."""
-        if self._preparing is not None:
-            self._preparing.close()
-        with self.lock:
+        with self._spare_lock, self.lock:
+            self._cancel_preparing()
             for segment in self.segment_index.segments:
                 self.reader.close(segment)
             if self.spare is not None:
@@ -399,14 +473,7 @@ class LogWriter:
         if self.presence.is_lost:
             raise FileNotFoundError(errno.ENOENT, "it was deleted or moved", self.directory)
         if self._preparing is None:
-            self._preparing = segments.prepare(
-                self.files,
-                self.directory,
-                self.segment.number + 1 if self.segment_index.segments else 1,
-                self.segment_size_bytes,
-                self.incarnation,
-                self.frame_bytes < LARGE_FRAME_BYTES,
-            )
+            self._preparing = self._steps(self.segment_size_bytes)
         try:
             next(self._preparing)
         except StopIteration as done:
@@ -416,6 +483,18 @@ class LogWriter:
         except OSError:
             self._preparing = None
             raise
+
+    def _steps(self, size_bytes: int) -> Generator[None, None, Segment]:
+        return segments.prepare(
+            self.files,
+            self.directory,
+            self.segment.number + 1 if self.segment_index.segments else 1,
+            size_bytes,
+            self.incarnation,
+            self.frame_bytes < LARGE_FRAME_BYTES,
+            # If a later step failed, a small spare would refer to a file that was replaced.
+            self._remove_spare,
+        )
 
     def _remove_oldest(self) -> None:
         if self._owes_sync:

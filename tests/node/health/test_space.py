@@ -7,8 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from raft.node.health.space import Space, free_and_total_bytes
+from raft.node.health.space import Space
 from raft.storage.files import RealFiles
+from raft.storage.wal.log import WriteAheadLog
+from tests.simulators.disk import SimulatedDisk
 
 MIB, GIB = 1 << 20, 1 << 30
 
@@ -19,8 +21,6 @@ def space(monkeypatch):
     log = SimpleNamespace(last_index=9, size_bytes=lambda start, end: 0)
     context = SimpleNamespace(
         id="a",
-        storage=SimpleNamespace(files=RealFiles()),
-        settings=SimpleNamespace(data_directory="/data"),
         server=SimpleNamespace(log=log, snapshot_index=0),
         replica=SimpleNamespace(quota=None, resolved=SimpleNamespace(database=None)),
         usage=None,
@@ -31,6 +31,7 @@ def space(monkeypatch):
 
 def is_low(space, free, total):
     space.context.usage = SimpleNamespace(free=free, total=total)
+    space.context.free_and_total_bytes = WriteAheadLog("/data", RealFiles()).free_and_total_bytes
     space.check()
     return space.is_low
 
@@ -61,6 +62,5 @@ def test_the_warning_does_not_come_and_go_at_its_threshold(space):
     assert found == [False, True, True, False]
 
 
-def test_a_storage_without_real_files_has_no_known_space(space):
-    space.context.storage = object()
-    assert free_and_total_bytes(space.context) == (None, None)
+def test_a_simulated_disk_has_no_known_space():
+    assert WriteAheadLog("/", SimulatedDisk()).free_and_total_bytes == (None, None)
