@@ -7,6 +7,9 @@ An empty data directory looks the same whether the cluster is new or a volume is
 from __future__ import annotations
 
 import os
+import tomllib
+from contextlib import suppress
+from pathlib import Path
 
 from twisted.logger import Logger
 
@@ -18,6 +21,7 @@ from raft.security.names import is_word
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.marker_files import CLUSTER_NAME
 from raft.storage.files import RealFiles, replace_file
+from raft.text_files import decode_text
 
 _log = Logger()
 
@@ -43,7 +47,7 @@ class ClusterRecords:
     def __init__(self, context: NodeContext, directory: DataDirectory, record: str) -> None:
         """`record` is the path of the bootstrap record, or "" if no file names first members."""
         self._context, self._directory, self._record = context, directory, record
-        self._is_written = False
+        self._is_written = self._has_failed = False
         name, former = (context.settings.cluster_name, directory.read_marker(CLUSTER_NAME))
         self.former_name = former if name and former != name else ""
         if self.former_name:
@@ -69,6 +73,20 @@ class ClusterRecords:
         if self._record and not os.path.lexists(self._record):
             self._write_record()
 
+    def unguarded_file(self) -> str:
+        """Return the configuration file if it could bootstrap a second cluster, or else "".
+
+        A supervisor may write the record, and `[[members]]` is deleted without a restart. So both
+        files are looked at again, but only on a node that has failed to write the record.
+        """
+        if not self._has_failed or os.path.lexists(self._record):
+            return ""
+        file = self._record.removesuffix(BOOTSTRAP_SUFFIX)
+        with suppress(OSError, ValueError):
+            if not tomllib.loads(decode_text(Path(file).read_bytes())).get("members"):
+                return ""
+        return file
+
     def _write_record(self) -> None:
         text = (
             f"This node's cluster has run, with its data in {self._directory.path}.\n"
@@ -77,9 +95,11 @@ class ClusterRecords:
         try:
             replace_file(RealFiles(), *os.path.split(self._record), os.fsencode(text))
         except OSError as error:
+            self._has_failed = True
             _log.warn(
-                "{record} cannot be written ({cause}), so this node would bootstrap a new, empty "
-                "cluster if its data directory were missing. Delete [[members]] from {file} now.",
+                "{record} cannot be written ({cause}). Unless the node's systemd unit creates that "
+                "file, the node would bootstrap a new, empty cluster if its data directory were "
+                "missing. Delete [[members]] from {file}.",
                 record=self._record,
                 cause=error.strerror,
                 file=self._record.removesuffix(BOOTSTRAP_SUFFIX),

@@ -219,6 +219,20 @@ def _moved(_: Status, member: MemberStatus) -> Iterator[Problem]:
         )
 
 
+NO_MARKER: Final = declare("no-marker", "warning", 264, "{id} could bootstrap a second cluster")
+
+
+@check
+def _bootstrap_marker(status: Status) -> Iterator[Problem]:
+    if file := status.unguarded_file:
+        yield NO_MARKER.at(
+            status.id,
+            f"{file} has [[members]], and the node cannot write its marker beside that file. If "
+            "the nodes ever start without their data, they will form a new, empty cluster.",
+            ("Delete [[members]] from the file of each node. No restart is needed.", ""),
+        )
+
+
 CLUSTER_NAME: Final = declare("cluster-name", "warning", 265, "{id} has another cluster name")
 
 

@@ -81,6 +81,22 @@ async def test_a_node_that_cannot_write_the_record_says_what_to_do(tmp_path, sta
 
 
 @pytest_twisted.ensureDeferred
+async def test_a_missing_record_is_a_problem_while_the_file_has_members(tmp_path, start):
+    def has_problem():
+        return "no-marker" in [each["kind"] for each in node.status()["problems"]]
+
+    (tmp_path / "node1.toml.bootstrapped.tmp").mkdir()
+    node = start(file := init(tmp_path))
+    await until(has_problem)
+    (record := tmp_path / "node1.toml.bootstrapped").touch()
+    assert not has_problem()
+    record.unlink()
+    assert has_problem()
+    file.write_text(file.read_text().partition("\n[[members]]")[0])
+    assert not has_problem()
+
+
+@pytest_twisted.ensureDeferred
 async def test_a_changed_name_is_reported_for_one_run(tmp_path, start):
     await serve_once(start(file := init(tmp_path / "orders")))
     assert (tmp_path / "orders/node1-data/cluster-name").read_bytes() == b"orders\n"
