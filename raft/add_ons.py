@@ -65,15 +65,16 @@ CHECK_TESTED_CLASS: Final = "raft.objects.testing.checks:check_indexes"
 IDLE_TIME: Final = "raft.objects.testing.idle_time:IdleTime"
 COORDINATION: Final = "raft.coordination:Coordination"
 BLOCKING_COORDINATION: Final = "raft.coordination.blocking:BlockingCoordination"
-COORDINATION_CHECKS: Final = "raft.coordination.machine:checks"
+COORDINATION_CHECKS: Final = "raft.coordination.machine.checks"
+SCAN_COORDINATION: Final = "raft.coordination.cli.scanning:scan"
 CHECK_DATABASE_BACKUP: Final = "raft.sqlite.cli.damage:check_database"
 RECORDED_DATABASE_DAMAGE: Final = "raft.sqlite.cli.damage:recorded_damage"
 
 
 def load(path: str) -> Any:
-    """Import and return the object at `path`, which has the form `module:name`."""
+    """Import and return the object at `path`, which has the form `module:name` or `module`."""
     module, _, name = path.partition(":")
-    return getattr(import_module(module), name)
+    return getattr(import_module(module), name) if name else import_module(module)
 
 
 def monitoring_modules() -> Iterator[ModuleType]:
@@ -90,6 +91,8 @@ def export_lazily(package: dict[str, Any], *modules: str) -> None:
     """Let a package import `modules` only when one of the names in its `__all__` is missing.
 
     `package` is its `globals()`. So a program pays for an add-on only if it uses one of its names.
+    It also keeps the first imports of two threads from deadlocking: a thread that imports one of
+    the package's modules locks that module before the package, so the package must not need it.
     """
 
     def load_names(name: str) -> object:

@@ -10,7 +10,14 @@ names the file, the key, the value and the remedy:
 `node_files` writes the files of new nodes.
 """
 
-from raft.config.node_config import NodeConfig
-from raft.config.parsing import read_config
+from typing import TYPE_CHECKING
+
+from raft.add_ons import export_lazily
+
+if TYPE_CHECKING:
+    from raft.config.node_config import NodeConfig
+    from raft.config.parsing import read_config
 
 __all__ = ["NodeConfig", "read_config"]
+
+export_lazily(globals(), "raft.config.node_config", "raft.config.parsing")

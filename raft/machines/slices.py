@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+import raft.codec  # noqa: F401 -- Before its modules, or two importing threads may deadlock.
 from raft.codec.encoding import encode_msgpack
 from raft.interfaces import Value
 
