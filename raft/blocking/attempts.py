@@ -17,6 +17,7 @@ from attrs import Factory, define, frozen
 from raft.blocking.interrupts import pass_on
 from raft.errors import RaftError
 from raft.runtime.clock import elapsed_seconds
+from raft.runtime.descriptors import Ownership
 from raft.transport.attempts import attempt_seconds
 from raft.transport.client.failures import connect_timed_out
 
@@ -44,6 +45,8 @@ class _Attempt:
     deadline: float = 0.0
     wait: Wait | None = None
     outcome: Dialled | RaftError | None = None
+    ownership: Ownership | None = None
+    """Watches its socket between the calls of the client."""
 
     def advance(self) -> None:
         try:
@@ -53,8 +56,17 @@ class _Attempt:
         except RaftError as error:
             pass_on(error)
             self.wait, self.outcome = None, error
+        if isinstance(self.outcome, Dialled):
+            self.ownership = Ownership(self.outcome.connected)
+        else:
+            self.ownership = None if self.wait is None else Ownership(self.wait[0])
+
+    def has_lost_socket(self) -> bool:
+        return self.ownership is not None and not self.ownership.verify()
 
     def close(self) -> None:
+        if self.ownership is not None:
+            self.ownership.verify()
         self.steps.close()
         if isinstance(self.outcome, Dialled):
             self.outcome.connected.close()
@@ -116,7 +128,7 @@ class Attempts:
 
     def _await(self, taken: list[_Attempt], address: str, seconds: float) -> Dialled | RaftError:
         now = elapsed_seconds()
-        _drop(taken, lambda each: each.deadline <= now)
+        _drop(taken, lambda each: each.deadline <= now or each.has_lost_socket())
         _advance(taken, 0.0)
         # A failure that is older than this call may be out of date.
         failed = _drop(taken, lambda each: each.address == address and _has_failed(each))

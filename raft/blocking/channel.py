@@ -21,6 +21,7 @@ from raft.blocking.mutex import Mutex
 from raft.client.search import MEMBERS_SECONDS, PROBE_SECONDS
 from raft.errors import NotAppended, OutcomeUnknown, RaftError, Timeout
 from raft.runtime.clock import elapsed_seconds
+from raft.runtime.descriptors import Ownership
 from raft.transport.arguments import BadValue
 from raft.transport.boxes import CHUNK_BYTES, BadBox, Box, BoxParser
 from raft.transport.client.boxes import (
@@ -87,7 +88,7 @@ class Channel:
         self.excuse: Callable[[float], None] | None = None
         self._report_pace = ReportPace()
         self._progressed_at = 0.0
-        self._socket = connected
+        self._socket, self._ownership = connected, Ownership(connected)
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // CHUNK_BYTES)
         self._tags = count(1)
         # Re-entrant, for signal handlers and finalizers that call the client.
@@ -105,6 +106,8 @@ class Channel:
     @property
     def usable(self) -> bool:
         """Whether the connection accepts requests. An idle one is first checked for closure."""
+        if not (self._pending or self.is_retired or self._ownership.verify()):
+            self.close("the program has closed its descriptor")
         if not self._pending and self.silent_seconds > IDLE_SECONDS:
             with self._mutex:
                 if not self._pending:
@@ -130,7 +133,7 @@ class Channel:
 
     def close_copy(self) -> None:
         """Close a forked child's descriptor, without affecting the parent's connection."""
-        self._socket.close()
+        self._ownership.close()
 
     async def request(self, name: str, timeout: float, /, **arguments: Any) -> dict[str, Any]:
         """See `Link`."""
@@ -351,6 +354,7 @@ class Channel:
 
     def _close(self, reason: str | OSError) -> None:
         self.is_retired = True
+        self._ownership.verify()
         if not self._lost:
             self._lost = reason
             # Closing alone would not wake a thread that waits for the socket.

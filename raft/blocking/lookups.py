@@ -20,6 +20,7 @@ from attrs import Factory, define
 from raft.blocking.attempts import Steps
 from raft.blocking.interrupts import pass_on
 from raft.runtime.clock import elapsed_seconds
+from raft.runtime.descriptors import Ownership
 
 SLOW_SECONDS: Final = 1.0
 REUSE_SECONDS: Final = 30.0
@@ -30,7 +31,7 @@ REUSE_SECONDS: Final = 30.0
 class _Lookup:
     outcome: Sequence[Any] | Exception | None = None
     valid_until: float = math.inf
-    waiters: list[socket.socket] = Factory(list)
+    waiters: list[tuple[socket.socket, Ownership]] = Factory(list)
 
     def run(self, host: str, port: int) -> None:
         began = elapsed_seconds()
@@ -43,21 +44,24 @@ class _Lookup:
             self.valid_until, self.outcome = now + REUSE_SECONDS if is_slow else 0.0, found
         with suppress(IndexError):
             while True:
-                with self.waiters.pop() as waiter, suppress(OSError):
+                waiter, ownership = self.waiters.pop()
+                ownership.verify()
+                with waiter, suppress(OSError):
                     waiter.shutdown(socket.SHUT_WR)
 
     def result(self) -> Steps[Sequence[Any]]:
         reader, writer = socket.socketpair()
+        ownership = Ownership(writer)
         try:
-            self.waiters.append(writer)
+            self.waiters.append((writer, ownership))
             while self.outcome is None:
                 yield reader, False
         finally:
             reader.close()
             # The thread that removes a socket from the list closes it.
             with suppress(ValueError):
-                self.waiters.remove(writer)
-                writer.close()
+                self.waiters.remove((writer, ownership))
+                ownership.close()
         if isinstance(self.outcome, Exception):
             raise self.outcome
         return self.outcome

@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raft.runtime.clock import elapsed_seconds
+from raft.runtime.descriptors import Ownership
 
 _log = Logger()
 
@@ -35,6 +36,7 @@ class SelectorReactor(PosixReactorBase):
         self._watched: dict[Any, tuple[int, int]] = {}
         """The descriptor and the events of each reader or writer."""
         self._wake_in, self._wake_out = socket.socketpair()
+        self._ownership = Ownership(self._wake_out)
         self._wake_in.setblocking(False)
         self._wake_out.setblocking(False)
         self._selector.register(self._wake_in, selectors.EVENT_READ)
@@ -42,6 +44,10 @@ class SelectorReactor(PosixReactorBase):
 
     def installWaker(self) -> None:
         """Do nothing, because this reactor wakes itself through its own socket pair."""
+
+    def has_descriptors(self) -> bool:
+        """Return False if this reactor is closed, or the program has closed all descriptors."""
+        return self._ownership.verify()
 
     def wakeUp(self) -> None:
         """End the wait of `doIteration`; any thread may call it."""
@@ -52,13 +58,15 @@ class SelectorReactor(PosixReactorBase):
 
     def close(self) -> None:
         """Close all descriptors without shutting their connections down, as a forked child must."""
-        for each in list(self._watched):
-            with suppress(AttributeError, OSError):
-                each.socket.close()
+        # Numbers that the program has closed may belong to other files by now.
+        is_own, sockets = self.has_descriptors(), [self._wake_in, self._wake_out]
+        sockets += (each.socket for each in list(self._watched) if hasattr(each, "socket"))
+        for each in sockets:
+            with suppress(OSError):
+                each.close() if is_own else each.detach()
         self._watched.clear()
-        self._wake_in.close()
-        self._wake_out.close()
-        self._selector.close()
+        if is_own:
+            self._selector.close()
 
     def doIteration(self, delay: float | None) -> None:
         """Wait for `delay` seconds at most, and serve the sockets that are ready."""

@@ -31,6 +31,11 @@ T = TypeVar("T")
 EXIT_SECONDS: Final = 1.0
 """How long an exiting process waits for the releases (of locks, leases and items) in flight."""
 
+DESCRIPTORS_CLOSED: Final = (
+    "this process has closed the client's file descriptors; let it become a daemon before its "
+    "first call to the cluster, or close the descriptors only after a fork"
+)
+
 _log = Logger()
 _threads: Final[dict[int, ReactorThread]] = {}
 """The threads by process id. A child keeps its parent's, so that no finalizers run for them."""
@@ -40,7 +45,8 @@ class ReactorThread:
     """The background thread, which runs a private reactor.
 
     Attributes:
-        is_inherited: whether this is a forked child's copy, which must do nothing.
+        is_inherited: whether it must do nothing, because it is a forked child's copy, or because
+            the program has closed its descriptors.
         releases: the number of releases in flight, for which an exiting process waits.
     """
 
@@ -68,12 +74,15 @@ class ReactorThread:
         self._inbox.append(function)
         number = self._wait_number
         if number != self._woken_number:
-            self.reactor.wakeUp()
+            self.reactor.wakeUp() if self.reactor.has_descriptors() else self.inherit()
             self._woken_number = number
 
     def begin(self, call: Call[Any]) -> None:
         """Schedule the start of a call for which the caller is about to wait."""
         self.submit(call.start)
+        if self.is_inherited and self.pid == os.getpid():
+            call.give_up(BadConfiguration(DESCRIPTORS_CLOSED))
+            self._deliver()
 
     def finish(self, call: Call[Any]) -> None:
         """Queue the wake-up of a finished call's caller. This runs in the background thread."""
@@ -86,12 +95,12 @@ class ReactorThread:
     def _run(self) -> None:
         while not self.is_inherited:
             try:
-                self._iterate()
+                self._iterate() if self.reactor.has_descriptors() else self.inherit()
             except Exception:
                 if not self.is_inherited:
                     _log.failure("Unhandled error in the background thread")
-        # Only a greenlet in a forked child gets here. It must not return, because `threading` has
-        # forgotten it and would fail.
+        # A greenlet in a forked child must not return, because `threading` has forgotten it and
+        # would fail. A reactor without descriptors must live on, or its selector would close one.
         while True:
             time.sleep(3600)
 

@@ -322,3 +322,43 @@ def test_a_real_server_sells_each_seat_once(name: str, address: str, tmp_path: P
             server.wait(60)
     assert seats == list(range(1, 121))
     assert "Traceback" not in (tmp_path / "log").read_text()
+
+
+DAEMON = """
+import gc, socket
+client = {kind}(ADDRESS, timeout_seconds=30)
+client.get("daemon") if hasattr(client, "get") else client.read(["get", "daemon"])
+if {fork}:
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+os.closerange(3, 1024)
+pairs = [socket.socketpair() for _ in range(8)]
+try:
+    {use}
+except BadConfiguration as error:
+    print(error)
+del client
+gc.collect()
+for ends in pairs:
+    for sender, receiver in ends, ends[::-1]:
+        sender.send(b"own")
+        assert receiver.recv(100) == b"own"
+"""
+WRITE = "client.write(['set', 'daemon', 1])"
+
+
+@pytest.mark.parametrize(
+    ("kind", "fork", "use", "is_refused"),
+    [
+        ("BlockingClient", "os.fork()", WRITE, False),
+        ("BlockingClient", "False", WRITE, False),
+        ("BlockingClient", "os.fork()", "pass", False),
+        ("BlockingClient", "False", "client.close()", False),
+        ("BlockingCoordination", "os.fork()", "client.set('daemon', 1)", False),
+        ("BlockingCoordination", "False", "client.set('daemon', 1)", True),
+    ],
+)
+def test_a_daemon_keeps_the_descriptors_that_it_opens(
+    address: str, kind: str, fork: str, use: str, is_refused: bool
+) -> None:
+    output = said(address, DAEMON.format(kind=kind, fork=fork, use=use))
+    assert ("has closed the client's file descriptors" in output) is is_refused
