@@ -24,7 +24,7 @@ from zope.interface import implementer
 
 from raft.errors import BadConfiguration
 from raft.ops.log_file import LogFile
-from raft.runtime.application_log import show_info
+from raft.runtime.application_log import take_unhandled
 
 _log = Logger()
 
@@ -41,7 +41,6 @@ LEVELS: Final = {
 }
 BASIC_FORMAT: Final = re.compile(r"(INFO|WARNING):[\w.]+:")
 """A call of `logging.info` prints such lines to standard error, which twistd logs as errors."""
-_PYTHONS_LAST_RESORT: Final = getattr(logging, "_defaultLastResort", logging.lastResort)
 
 
 @implementer(ILogObserver)
@@ -101,11 +100,7 @@ class ProcessLog:
         Call this after twistd has changed the user. By then the application is imported.
         `module` is that of the state machine.
         """
-        # Unlike a handler of the root logger, the last resort gets no record that a handler of the
-        # application takes, and does not turn a later `basicConfig` into a call without effect.
-        if logging.lastResort is _PYTHONS_LAST_RESORT:
-            logging.lastResort = _Records(self)
-            show_info(module)
+        take_unhandled(_Records(self), module)
         if self.file is not None and not self.file.can_rotate:
             _log.warn(
                 "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "

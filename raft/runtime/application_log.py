@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
 from contextlib import suppress
+from typing import Final
+
+_PYTHONS_LAST_RESORT: Final = getattr(logging, "_defaultLastResort", logging.lastResort)
 
 # Without any handler, `logging` would print what the node's own log has already.
 logging.getLogger("raft.calls").addHandler(logging.NullHandler())
@@ -34,16 +36,34 @@ def show_info(module: str) -> None:
         package.setLevel(logging.INFO)
 
 
-def is_printed(record: logging.LogRecord, streams: Collection[object], but: object) -> bool:
-    """Return whether a handler other than `but` writes `record` to one of `streams`."""
-    source: logging.Logger | None = logging.getLogger(record.name)
-    while source is not None:
-        for each in source.handlers:
-            prints = each is not but and getattr(each, "stream", 0) in streams
-            if prints and record.levelno >= each.level and each.filter(record):
-                return True
-        source = source.parent
-    return False
+def take_unhandled(handler: logging.Handler, module: str) -> bool:
+    """Give `handler` the records that no handler of the application takes.
+
+    A `NullHandler` silences a library, but not the package of `module`, which is the application.
+    Returns False, and does nothing, if the application has its own handler of last resort.
+    """
+    if logging.lastResort is not _PYTHONS_LAST_RESORT:
+        return False
+    # Unlike a handler of the root logger, the last resort gets no record that a handler of the
+    # application takes, and does not turn a later `basicConfig` into a call without effect.
+    logging.lastResort = handler
+    show_info(module)
+    if (package := module.partition(".")[0]) != "raft":
+        logging.getLogger(package).addHandler(_ToLastResort())
+    return True
+
+
+class _ToLastResort(logging.NullHandler):
+    """Passes a record to the last resort if all the handlers that it reaches are null handlers."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        source: logging.Logger | None = logging.getLogger(record.name)
+        while source is not None:
+            if not all(isinstance(each, logging.NullHandler) for each in source.handlers):
+                return False
+            source = source.parent if source.propagate else None
+        last = logging.lastResort
+        return bool(last and record.levelno >= last.level and last.handle(record))
 
 
 def report_call(place: str, error: BaseException) -> None:

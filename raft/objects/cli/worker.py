@@ -18,7 +18,7 @@ import click
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.reactor import END_SECONDS, perform
 from raft.errors import BadConfiguration, cause_of
-from raft.runtime.application_log import is_printed, logger, show_info
+from raft.runtime.application_log import logger, show_info, take_unhandled
 from raft.runtime.fault_handler import enable_fault_handler
 from raft.runtime.stop_signals import reset_in_forks
 
@@ -155,22 +155,13 @@ def _refuse_django_beside_asyncio(found: Worker) -> None:
         )
 
 
-class _DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]
-    """Prints the records that no handler of the application prints."""
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        is_repeat = is_printed(record, (sys.stdout, sys.stderr), self)
-        return not is_repeat and bool(super().filter(record))
-
-
 def _start_logging(module: str) -> None:
-    """Log to standard error, unless the application has configured `logging` itself."""
+    """Print the records that no handler of the application takes to standard error."""
     from twisted.logger import STDLibLogObserver, globalLogBeginner
 
-    for each in (module, "raft", "twisted"):
-        show_info(each)
-    logging.basicConfig(
-        format="%(asctime)s %(levelname)s %(message)s",
-        handlers=[_DefaultHandler()],
-    )
+    handler = logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+    if take_unhandled(handler, module):
+        show_info("raft")
+        show_info("twisted")
     globalLogBeginner.beginLoggingTo([STDLibLogObserver()], redirectStandardIO=False)

@@ -612,10 +612,14 @@ import ctypes, logging, resource
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 logging.getLogger("shop").addHandler(logging.StreamHandler())
 logging.getLogger("library").addHandler(logging.NullHandler())
+logging.getLogger(__name__).addHandler(logging.NullHandler())
+logging.getLogger("audit").addHandler(logging.FileHandler("audit.log"))
 
 def work(value):
     logging.getLogger("shop.mail").warning("own handler")
-    logging.getLogger("library").warning("default handler")
+    logging.getLogger("other").warning("default handler")
+    logging.getLogger("library.pool").warning("secret")
+    logging.getLogger("audit").error("secret")
     logging.getLogger(__name__).info("own package")
     logging.getLogger("httpx").info("secret")
     ctypes.string_at(0)
