@@ -8,6 +8,7 @@ import pytest
 from twisted.internet.defer import ensureDeferred, succeed
 
 from raft.aio import AsyncCoordination
+from raft.cli import kv_transfer
 from raft.coordination import HistoryGone, pages
 from raft.coordination.access import typed
 from raft.errors import CommandError, LimitReached
@@ -127,3 +128,23 @@ def test_a_scan_fails_if_no_moment_can_be_known(cluster, monkeypatch):
     monkeypatch.setattr(pages, "PAGE_ROWS", 4)
     failure, _ = scanned_beside(cluster, lambda *it: (move(*it), flood(*it)), history=2)
     assert failure.check(LimitReached)
+
+
+def test_the_command_line_exports_one_moment_with_each_ttl(cluster, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 4)
+    c, steps = cluster.blocking_coordination(), count()
+    c.commit([], [["set", f"k/m{n}", n, {"ttl": 600}] for n in range(10)] + [["set", "k/a", 0]])
+
+    class Client:
+        def read(self, query):
+            answer = cluster.run(cluster.client().read(query))
+            # The key also moves between the last page and the query for its ttl.
+            if (step := next(steps)) < 20:
+                old, new = ("k/a", "k/z")[:: -1 if step % 2 else 1]
+                c.commit([], [["delete", old], ["set", new, 0, {"ttl": 600}]])
+            return answer
+
+    rows = [row for page in kv_transfer._pages(Client(), "k/", True) for row in page]
+    assert sum(row[0] in ("k/a", "k/z") for row in rows) == 1
+    assert len(rows) == 11
+    assert all(ttl > 500 for _, _, _, ttl, _ in rows)
