@@ -346,7 +346,7 @@ class AsyncLock:
     async def try_acquire(self) -> AsyncHold | None:
         """Acquire the lock if it is free, and otherwise return None without waiting."""
         owner = current_owner()
-        granted = await self._lock.try_acquire(owner).wait_async()
+        granted = await self._lock.try_acquire().wait_async()
         hold = None if granted is None else self._hold(granted)
         self._lock.users.acquired(hold, owner)
         return hold
@@ -393,7 +393,7 @@ class AsyncHold:
         """For internal use. Acquire an `AsyncLock` instead."""
         self._hold = coordination.bound(hold)
         self._plain, self._claim = coordination.client.plain, claim
-        self._is_leaving = False
+        self._is_leaving = self._is_entered = False
         self.name, self.token = hold.name, hold.token
         self.lease = AsyncLease(self._hold.sibling(hold.lease))
 

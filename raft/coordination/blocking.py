@@ -377,7 +377,7 @@ class BlockingLock:
     def try_acquire(self) -> BlockingHold | None:
         """Acquire the lock if it is free, and otherwise return None without waiting."""
         owner = current_owner()
-        call = self._lock.try_acquire(owner)
+        call = self._lock.try_acquire()
         try:
             granted = call.wait()
             hold = None if granted is None else self._hold(granted)
@@ -427,7 +427,7 @@ class BlockingHold:
         """For internal use. Acquire a `BlockingLock` instead."""
         self._hold = coordination.bound(hold)
         self._plain, self._claim = coordination.client.plain, claim
-        self._is_leaving = False
+        self._is_leaving = self._is_entered = False
         self.name, self.token = hold.name, hold.token
         self.lease = BlockingLease(self._hold.sibling(hold.lease))
 

@@ -109,13 +109,8 @@ class RemoteLock:
 
         return self.coordination.call(at_once, Hold.release)
 
-    def try_acquire(self, owner: Owner) -> Call[Hold | None]:
-        """Return the call that takes the lock if it is free.
-
-        The call's result is the hold, or None if the lock is taken. Raises `AlreadyHeld` if `owner`
-        still holds this exclusive lock object from an earlier `acquire`.
-        """
-        self.users.conflict(owner)
+    def try_acquire(self) -> Call[Hold | None]:
+        """Return the call that takes the lock. Its result is None if the lock is taken."""
         return self.coordination.call(
             lambda c: self.make(c).try_acquire(), lambda hold: hold and hold.release()
         )
