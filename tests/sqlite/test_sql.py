@@ -441,7 +441,10 @@ def test_the_count_is_the_statements_own_if_there_is_one(
 @pytest.mark.integration
 @ensureDeferred
 async def test_a_rollback_is_refused_in_the_terms_of_a_script(sql: Typed) -> None:
-    assert "no ROLLBACK or lone BEGIN" in (await sql("BEGIN; SELECT 1; ROLLBACK"))[2]
+    assert (
+        "no ROLLBACK, SAVEPOINT, or lone BEGIN or COMMIT"
+        in (await sql("BEGIN; SELECT 1; ROLLBACK"))[2]
+    )
 
 
 @pytest.mark.integration
@@ -477,3 +480,33 @@ async def test_each_value_has_the_type_of_its_option(sql: Typed, monkeypatch: An
     for word in "", "null", "1,000", "nan", "1e999", "1" * 20:
         assert (await sql(delete, "--number", word))[0] in (1, 2)
     assert json.loads((await sql(delete, "--number", "5"))[1])["rowcount"] == 1
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_the_blocks_of_a_script_are_one_transaction(sql: Typed) -> None:
+    script = "BEGIN; CREATE TABLE t (a NOT NULL); COMMIT; BEGIN; INSERT INTO t VALUES ({}); END"
+    assert "NOT NULL" in (await sql(script.format("NULL")))[2]
+    assert "lone BEGIN" in (await sql(f"BEGIN; {script.format(1)}"))[2]
+    assert await sql(script.format(1)) == (0, "", "1 row changed.\n")
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_load_names_each_trigger_that_cannot_run(sql: Typed) -> None:
+    triggers = {
+        "indexes": "AFTER INSERT ON t BEGIN INSERT INTO search VALUES (new.a)",
+        "works": "AFTER INSERT ON t BEGIN INSERT INTO v VALUES (raft_uuid())",
+        "slugs": "AFTER UPDATE OF b ON t BEGIN SELECT slugify(new.b)",
+        "forgets": "BEFORE DELETE ON t BEGIN DELETE FROM search",
+        "views": "INSTEAD OF INSERT ON v BEGIN UPDATE t SET a = raft_uuid()",
+    }
+    script = "CREATE TABLE t (a, b, c AS (a)); CREATE VIEW v AS SELECT a FROM t;"
+    script += "".join(f"CREATE TRIGGER {name} {text}; END;" for name, text in triggers.items())
+    code, _, warned = await sql("load", str(made("triggers.db", script)))
+    assert code == 0
+    assert [line.partition("the trigger ")[2] for line in warned.splitlines()] == [
+        "indexes will fail: no such table: main.search",
+        "slugs will fail: no such function: slugify",
+        "forgets will fail: no such table: main.search",
+    ]

@@ -190,7 +190,7 @@ def _stage(
         tables = sum(kind == "table" for kind, _, _ in schema)
         if not tables:
             raise not_loaded(f"{shown} has no tables")
-        warnings += _check_schema(cluster, schema, shown)
+        warnings += _check_schema(cluster, schema, shown) + staging.broken_triggers(schema)
         return tables, warnings + staging.prepare(database, shown)
 
 

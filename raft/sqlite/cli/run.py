@@ -89,7 +89,7 @@ def run(
     parameters = [_parameter(*each) for each in values]
     with context.connect() as client, _plain_refusals():
         if len(found) > 1:
-            answer: Any = client.write(["many", [[each] for each in _without_transaction(found)]])
+            answer: Any = client.write(["many", [[each] for each in _without_transactions(found)]])
         elif is_query(found[0]):
             query = ["query", found[0], parameters]
             answer = client.read(query, consistency=consistency or "", max_age=max_age)
@@ -149,13 +149,20 @@ def is_query(sql: str) -> bool:
     return False
 
 
-def _without_transaction(found: list[str]) -> list[str]:
-    """Remove a BEGIN and COMMIT that enclose all statements other than PRAGMAs."""
-    inner = [at for at, sql in enumerate(found) if verb_of(sql) != "pragma"] or [0]
-    first, last = inner[0], inner[-1]
-    if verb_of(found[first]) == "begin" and verb_of(found[last]) in ("commit", "end"):
-        return [sql for at, sql in enumerate(found) if at not in (first, last)]
-    return found
+def _without_transactions(found: list[str]) -> list[str]:
+    """Remove each BEGIN with its COMMIT, since the whole script runs as one transaction.
+
+    A BEGIN or COMMIT without its counterpart stays, so that the cluster refuses the script.
+    """
+    verbs = [(at, verb_of(sql)) for at, sql in enumerate(found)]
+    bounds = [(at, verb == "begin") for at, verb in verbs if verb in ("begin", "commit", "end")]
+    paired = {
+        at
+        for (first, first_begins), (second, second_begins) in pairwise(bounds)
+        if first_begins and not second_begins
+        for at in (first, second)
+    }
+    return [sql for at, sql in enumerate(found) if at not in paired]
 
 
 def not_sqlite() -> click.ClickException:
@@ -176,7 +183,9 @@ def _plain_refusals() -> Iterator[None]:
             raise (click.UsageError(error.detail) if is_ours else not_sqlite()) from error
         has_own = "a command may" in error.detail or "too many steps" in error.detail
         remedy = "" if has_own else _REMEDIES.get(error.reason)
-        text = error.detail.replace('one "many"', "one script, with no ROLLBACK or lone BEGIN")
+        text = error.detail.replace(
+            'one "many"', "one script, with no ROLLBACK, SAVEPOINT, or lone BEGIN or COMMIT"
+        )
         text = text or error.reason
         raise click.ClickException(f"{text}; {remedy}" if remedy else text) from error
 

@@ -25,6 +25,7 @@ from raft.sqlite.tokens import deferrals, tokens
 
 SHOWN_CHARACTERS: Final = 160
 
+_COLUMNS: Final = "SELECT name FROM pragma_table_info(?)"
 _DATABASE: Final = b"SQLite format 3\0"
 _OTHER_FORMATS: Final = {
     b"RAFTBAK\n": "a backup; use `raft restore`",
@@ -239,6 +240,43 @@ def prepare(database: sqlite3.Connection, name: str) -> list[str]:
         if broken := _broken_keys(database, table):
             warnings.append(f"table {table}: {broken}; the cluster enforces foreign keys on writes")
     return warnings
+
+
+def broken_triggers(schema: list[tuple[str, str, str]]) -> list[str]:
+    """Return a warning for each trigger that uses a missing table, column or function.
+
+    SQLite looks for these only when it compiles a statement that fires the trigger. So this
+    compiles such a statement for one trigger at a time, in an empty database.
+    """
+    warnings = []
+    with private_database(Path(":memory:")) as empty:
+        for kind, name, sql in schema:
+            try:
+                empty.execute(sql)
+                if kind == "trigger":
+                    _compile_trigger(empty, name, sql)
+            except sqlite3.OperationalError as error:
+                # Other errors may come from the absence of the other triggers.
+                if kind == "trigger" and re.search("no such |has no column", str(error)):
+                    warnings.append(f"writes that fire the trigger {name} will fail: {error}")
+            if kind == "trigger":
+                empty.execute(f"DROP TRIGGER IF EXISTS {quoted(name)}")
+    return warnings
+
+
+def _compile_trigger(database: sqlite3.Connection, name: str, sql: str) -> None:
+    own = "SELECT tbl_name FROM sqlite_schema WHERE type = 'trigger' AND name = ?"
+    ((table,),) = database.execute(own, (name,))
+    columns = [quoted(it) for (it,) in database.execute(_COLUMNS, (table,))]
+    changes = ", ".join(f"{each} = {each}" for each in columns)
+    firing = {
+        "insert": f"INSERT INTO {quoted(table)} DEFAULT VALUES",
+        "update": f"UPDATE {quoted(table)} SET {changes}",  # noqa: S608 -- Quoted.
+        "delete": f"DELETE FROM {quoted(table)}",  # noqa: S608 -- Quoted.
+    }
+    event = next(word for word in tokens(sql) if word in firing)
+    # The comment keeps Python from reusing the statement that was compiled for another trigger.
+    database.execute(f"EXPLAIN {firing[event]} -- {name.encode().hex()}").fetchall()
 
 
 def _check_integrity(database: sqlite3.Connection, name: str) -> None:
