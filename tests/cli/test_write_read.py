@@ -67,6 +67,9 @@ class Node:
         port = await self.listener.listen("tcp:0:interface=127.0.0.1")
         self.address = f"tcp:127.0.0.1:{port.getHost().port}"
 
+    def open_session(self, nonce: bytes, timeout_seconds: float) -> object:
+        raise self.error or errors.Overloaded("this node has no sessions")
+
     def write_batch(self, items: list[bytes], timeout_seconds: float, answer: Any) -> None:
         self._batch(items, answer, lambda each: self.store.apply(each, None))  # type: ignore[arg-type]
 
