@@ -6,6 +6,7 @@ from raft.blocking import BlockingClient, batches
 from raft.blocking.channel import Channel
 from raft.blocking.connections import run
 from raft.call_values import Indexed
+from raft.client.links import Remaining
 from raft.errors import Overloaded, Refused, StorageFull
 
 
@@ -26,8 +27,11 @@ class CommandClient(BlockingClient):
                 return False
             return True
 
-        step = batches.with_backoff(state.channels, open_session)
+        async def gets_session(remaining: Remaining) -> bool:
+            step = batches.with_backoff(state.channels, open_session)
+            return await state.channels.search.ask(step, remaining)
+
         with self._time(timeout, "write") as remaining:
-            if state.writes.session or run(state.channels.search.ask(step, remaining)):
+            if state.writes.session or run(gets_session(remaining)):
                 return state.writes.write(payload, indexed, remaining)
             return run(batches.write_without_session(state.channels, payload, indexed, remaining))
