@@ -13,9 +13,10 @@ from raft.cli.cluster_options import Cluster, Seconds, cluster_options, interrup
 from raft.cli.json_output import print_result
 from raft.cli.tables import printable
 from raft.cli.waiting import obstacle
-from raft.errors import NotFound, Refused
+from raft.errors import NotFound, Refused, Unauthorized
 from raft.ops.problems import BEHIND_SECONDS
 from raft.ops.status.member import GONE
+from raft.security.keys import COMMAND_SECONDS
 
 POLL_SECONDS = 0.5
 
@@ -30,12 +31,13 @@ def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | Non
     """Exit with 0 only if the node ID can be stopped now.
 
     That is so if enough of the other voters for a majority answer this command, are ready and have
-    caught up, and the members are not being changed. It fails if the node knows that it could not
-    start again, as with a bad certificate. It reserves nothing, so stop only one node at a time.
+    caught up, and the members are not being changed. It fails if the node could not start again,
+    as with a bad certificate, a bad configuration file or a missing encryption key. It reserves
+    nothing, so stop only one node at a time.
     """
     deadline, has_said = time.monotonic() + (wait_seconds or 0), False
     with interruptible():
-        while reason := _reason_after_a_moment(cluster, id):
+        while reason := _reason(cluster, id):
             if time.monotonic() >= deadline:
                 raise click.ClickException(f"do not stop {id}: {reason}")
             if not has_said:
@@ -46,9 +48,35 @@ def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | Non
     print_result(as_json, printable(f"{id} can be stopped."), id=id, can_stop=True)
 
 
-def _reason_after_a_moment(cluster: Cluster, id: str) -> str:
-    """Also require that the voters get, within a moment, all that is committed now."""
+def _reason(cluster: Cluster, id: str) -> str:
     rows = gather(cluster)
+    if reason := _reason_after_a_moment(cluster, rows, id):
+        return reason
+    own = next((row for row in rows if row.id == id and row.status), None)
+    if own and (cause := _obstacle_in_files(cluster, own)):
+        # Waiting would run the node's key command twice a second.
+        raise click.ClickException(f"do not stop {id}: it could not start again: {cause}")
+    return ""
+
+
+def _obstacle_in_files(cluster: Cluster, own: Row) -> str:
+    """Let a running node read its configuration and keys as a start would; return what fails."""
+    status = own.status or {}
+    if not status.get("config_file"):
+        return ""
+    # The address of a node that forwards may be that of a load balancer.
+    server = own.id if own.is_relayed or status.get("forward") else own.address
+    try:
+        with cluster.connect() as client:
+            return client._check_start(server, COMMAND_SECONDS + cluster.timeout_seconds)
+    except Unauthorized:
+        note = f"raft: only an admin can check the configuration file and the keys of {own.id}"
+        click.echo(printable(note), err=True)
+        return ""
+
+
+def _reason_after_a_moment(cluster: Cluster, rows: Sequence[Row], id: str) -> str:
+    """Also require that the voters get, within a moment, all that is committed now."""
     index = max((row.status["commit_index"] for row in rows if row.status and row.leads), default=0)
     if (reason := reason_to_keep(rows, id)) or not reason_to_keep(rows, id, index):
         return reason

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -40,6 +40,7 @@ from raft.errors import (
     NotFound,
     OutcomeUnknown,
     RaftError,
+    Refused,
     Superseded,
     Timeout,
 )
@@ -419,8 +420,29 @@ async def _replace(client: RaftClient, old: str, new: dict[str, object], seconds
                 "nothing was done. Stop it, move that directory away, start it without "
                 "[[members]], and run this again"
             )
-        await client.remove(old, seconds)
-    return await (client.add if row is None or row["voter"] else client.add_learner)(new, seconds)
+        if not status["writes_work"]:
+            # The removal would stay in the log, and take effect when nobody waits to add the node.
+            raise Refused(
+                "nothing was done, because the cluster cannot store a change now. Make writes "
+                "work first, as `raft status` advises, and run this again"
+            )
+        with _step(f"The removal of {old} may still take effect, and {old} was not added yet"):
+            await client.remove(old, seconds)
+    with _step(f"{old} was removed, and was not added yet", is_last=True):
+        await (client.add if row is None or row["voter"] else client.add_learner)(new, seconds)
+    return None
+
+
+@contextmanager
+def _step(state: str, is_last: bool = False) -> Iterator[None]:
+    """If a step of a replacement under the same id does not end, say which steps are done."""
+    try:
+        yield
+    except (Timeout, ConfigurationAbandoned) as error:
+        if is_last and isinstance(error, Timeout) and error.appended:
+            # The leader finishes this step by itself, and `changed` waits for it.
+            raise
+        raise click.ClickException(f"{error} {state}. Run this command again to finish.") from error
 
 
 @_change(
@@ -515,19 +537,9 @@ def join(
     """
     if learner and old:
         raise click.UsageError("give --learner or --replace, not both")
-    if cluster.endpoints is DEFAULT_ENDPOINTS:
-        raise click.UsageError("name a member of the cluster: give --endpoint, or use a context")
     node = read_config(path)
     newcomer = newcomer_of(node)
-    if node.listen.allow_plaintext:
-        cluster = evolve(cluster, allow_plaintext=True)
-    if node.credentials and not (cluster.tls or cluster.allow_plaintext):
-        raise click.UsageError(
-            f"{path} uses TLS, and only an admin can add a node: give --certificate with an "
-            "admin's certificate, such as admin.pem. Or run `raft member add` on a member's host "
-            "or pod, with that member's --config"
-        )
-    evolve(cluster, expected=Expected(path, node.node.cluster)).verified()
+    cluster = cluster_to_join(cluster, node)
     if old:
         consent.ask(cluster, yes, name, f"replace {old} with {node.node.id}?")
     elif name is not None:
@@ -547,6 +559,22 @@ def join(
     print_result(
         as_json, f"{node.node.id} is a {role} of the cluster.", change="join", id=node.node.id
     )
+
+
+def cluster_to_join(cluster: Cluster, node: NodeConfig) -> Cluster:
+    """Return how to reach the cluster of `node`, after checking that the options can add it."""
+    if cluster.endpoints is DEFAULT_ENDPOINTS:
+        raise click.UsageError("name a member of the cluster: give --endpoint, or use a context")
+    if node.listen.allow_plaintext:
+        cluster = evolve(cluster, allow_plaintext=True)
+    if node.credentials and not (cluster.tls or cluster.allow_plaintext):
+        raise click.UsageError(
+            f"{node.path} uses TLS, and only an admin can add a node: give --certificate with an "
+            "admin's certificate, such as admin.pem. Or run `raft member add` on a member's host "
+            "or pod, with that member's --config"
+        )
+    evolve(cluster, expected=Expected(node.path, node.node.cluster)).verified()
+    return cluster
 
 
 async def _replace_once(

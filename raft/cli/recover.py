@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import click
 
-from raft.cli.cluster_options import json_option
+from raft.cli.cluster_options import NODE_FILE, json_option
 from raft.cli.json_output import moment, print_result, to_json
 from raft.cli.key_options import key_options
 from raft.cli.tables import print_table
@@ -43,6 +43,9 @@ Found = DirectorySummary | Wreck | RaftError
     is_flag=True,
     help="Recover even if the survivors are a majority, or the node is not a member.",
 )
+@click.option(
+    "-c", "--config", type=NODE_FILE, help="Take the encryption keys from this node's file."
+)
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True)
 @key_options
 def recover(
@@ -56,6 +59,7 @@ def recover(
     cluster_id: str | None,
     force: bool,
     directories: Sequence[str],
+    **_: object,
 ) -> int:
     """Force a new one-node cluster from the stopped node whose data directory is the first DIR.
 

@@ -88,6 +88,10 @@ class ClusterRequests:
         except OutcomeUnknown as error:
             raise NotAppended(cause_of(error)) from None
 
+    async def check_start(self, remaining: Remaining, server: str) -> str:
+        """Return why `server` could not start with its present files, or ""."""
+        return str((await self._ask_member(server, "CheckStart", remaining))["obstacle"])
+
     async def transfer_leadership(self, remaining: Remaining, target: str) -> str:
         """Transfer the leadership; return the new leader's id."""
         require_text("target", target)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raft.ops.problems.kinds import Problem, check, check_running, declare
+from raft.ops.problems.phrases import cluster_option
 from raft.ops.status.member import MemberStatus
 from raft.ops.status.node import Status
 
@@ -112,7 +113,10 @@ def _failed_migration(status: Status) -> Iterator[Problem]:
                 "If it has failed, correct it or the data, and try it first on a stopped node:",
                 "raft replay --config NODE.toml --migrate",
             ),
-            ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
+            (
+                "Once every node has the correction, try the switch again:",
+                f"raft upgrade finalize{cluster_option(status)}",
+            ),
         )
 
 
@@ -127,7 +131,7 @@ def _unusable_fields(status: Status) -> Iterator[Problem]:
     if status.unusable_fields and status.role == "leader" and not is_migrating:
         run = (
             "Once every node has the release with their migration, run it:",
-            "raft upgrade finalize",
+            f"raft upgrade finalize{cluster_option(status)}",
         )
         yield UNUSABLE_FIELDS.at(
             "",

@@ -113,6 +113,7 @@ RESPONSES: Final = {
     "FinalizeUpgrade": Response({"switched": "integer"}, changes=True),
     "TakeSnapshot": Response({"index": "integer"}),
     "FreeLog": Response({"index": "integer"}),
+    "CheckStart": Response({"obstacle": "text"}),
 }
 
 

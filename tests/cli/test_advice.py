@@ -53,7 +53,9 @@ def test_a_node_that_missed_a_recovery_is_told_to_join_again(order, capsys):
     former |= {"role": "follower", "problems": problems(former)}
     rows = [Row("a:1", "a", recovered), Row("b:1", "b", former)][::order]
     rows = list(of_one_cluster(rows, FoundCluster()))
-    assert commands(problems_in(rows)) == ["raft join --config b.toml -e unix:/clients"]
+    assert commands(problems_in(rows)) == [
+        "raft rejoin --config b.toml -e unix:/clients --cluster c"
+    ]
     _print_stale_endpoints(rows, "orders")
     assert not capsys.readouterr().out
 

@@ -7,12 +7,17 @@ from raft.cli.status import _verdict, problems_in
 from raft.client.route import FoundCluster
 from raft.ops.problems.members import refused, split
 from raft.ops.status.member import MemberStatus
+from raft.ops.status.node import Status
 
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_split_is_reported_although_only_the_nodes_left_behind_know_it(order):
     recovered = {"cluster_id": "c+1", "commit_index": 9, "role": "leader", "problems": []}
-    former = {"cluster_id": "c", "commit_index": 9, "problems": [split("node2", "node1")]}
+    former = {
+        "cluster_id": "c",
+        "commit_index": 9,
+        "problems": [split(Status(id="node2"), "node1")],
+    }
     rows = [Row("a:1", "node1", recovered), Row("a:2", "node2", former)]
     rows = list(of_one_cluster(rows[::order], FoundCluster()))
     assert [each["kind"] for each in problems_in(rows)] == ["split"]

@@ -1,11 +1,13 @@
 """`raft status` advises a membership change only where a majority can commit it."""
 
+import re
 import shutil
 from contextlib import contextmanager
 from itertools import permutations
 
+import click
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.logger import capturedLogs
 
 from raft.cli import member
@@ -53,12 +55,12 @@ def test_a_wiped_majority_needs_a_recovery_whichever_node_answers_first(count, s
     for order in permutations(statuses):
         (command,) = advice(order)
         assert command.startswith("raft recover")
-    assert "remove" not in str([each["problems"] for each in statuses])
+    assert not re.search("remove|rejoin", str([each["problems"] for each in statuses]))
 
 
 def test_one_wiped_node_is_removed_and_joins_again():
     for status in statuses_after_wiping(1, 3, has_members=True):
-        assert "raft member remove n1" in advice([status])
+        assert advice([status])[-1].startswith("raft rejoin --config n1.toml -e ")
 
 
 @pytest.mark.parametrize("has_members", [True, False])
@@ -148,3 +150,26 @@ def test_a_member_that_has_its_data_does_not_replace_itself():
         with pytest.raises(BadConfiguration, match="belongs to n2; give that of n1"):
             replace_itself(cluster, "n1", at="n2")
         assert cluster.nodes["n3"].status()["voters"] == 3
+
+
+@pytest.mark.parametrize(
+    ("step", "said"), [("remove", "may still take effect"), ("add", "n1 was removed, and was not")]
+)
+def test_a_replacement_that_times_out_names_its_steps_and_can_be_finished(step, said, monkeypatch):
+    with after_wiping(1, 3, has_members=False) as cluster:
+        (row,) = [each for each in cluster.nodes["n3"].status()["members"] if each["id"] == "n1"]
+        new, client = (
+            member.fields("n1", row["peer_address"], row["client_address"]),
+            cluster.client(),
+        )
+
+        def replace():
+            cluster.run(Deferred.fromCoroutine(member._replace(client, "n1", new, 30)))
+
+        with monkeypatch.context() as patch:
+            patch.setattr(type(client), step, lambda *_: fail(Timeout(step == "remove")))
+            with pytest.raises(click.ClickException, match=f"{said}.* again to finish"):
+                replace()
+        replace()
+        cluster.advance(3)
+        assert cluster.nodes["n1"].status()["voters_up"] == 3

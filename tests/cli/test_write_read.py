@@ -480,7 +480,7 @@ async def test_who_has_diverged_is_told_below_the_table(raft: Any, node: Node) -
     node.said |= {"diverged": {"[c]": 40, "d": "?"}}
     _, out, _ = await raft("status", "-e", node.address)
     told = " ".join(out.split())
-    assert "The state of [c] has diverged at entry 40: keep a copy of its data directory" in told
+    assert "The state of [c] has diverged at entry 40." in told
     for nothing in ({}, [], None, "?", [["a"], 7]):
         node.said |= {"diverged": nothing}
         assert "state" not in (await raft("status", "-e", node.address))[1]

@@ -111,7 +111,7 @@ WIPED = Rejection(RejectionKind.STALE_DIRECTORY, "any text")
 )
 def test_one_refusal_tells_an_outdated_node_to_join_again_and_spares_the_other(refusal) -> None:
     told = commands_for(without_majority(refusal, None))
-    assert "raft join --config a.toml" in told
+    assert "raft rejoin --config a.toml" in told
     assert not re.search(r"recover|remove b|b\.toml", told)
 
 
@@ -137,7 +137,7 @@ def test_a_survivor_without_its_directory_is_not_told_to_stop_and_recover() -> N
 
 def test_no_side_of_two_recoveries_is_told_to_drop_its_data() -> None:
     refusal = PeerRefusal(_left_behind("old+one", "old+two"), is_by_peer=True)
-    assert "raft join" not in commands_for(without_majority(refusal, refusal))
+    assert "join" not in commands_for(without_majority(refusal, refusal))
 
 
 @pytest.mark.parametrize(("kind", "is_advised"), [("other", False), ("tls", True)])

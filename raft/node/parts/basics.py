@@ -35,6 +35,10 @@ class Basics:
     """Whether the node runs the key-value store only because its file names no state machine."""
     machine_files = 2
     """The result of `machine_files` before the state machine was made, or the largest one."""
+    config_file = ""
+    """The absolute path of the configuration file, if the node has one."""
+    start_obstacle: Callable[[list[str]], str] = staticmethod(lambda _: "")
+    """Takes the ids of the needed keys, and returns why a start would fail, or "". It blocks."""
     bootstrap_record = ""
     """The path of the bootstrap record, if the configuration file has `[[members]]`."""
     machine_module = "raft"

@@ -56,7 +56,7 @@ def problems(facts: Status | Facts) -> list[Problem]:
     if reason := why_outside(status):
         return [reason]
     found = [each for check in CHECKS for each in check(status)]
-    return sorted(feasible(found, status), key=lambda each: list(KINDS).index(each["kind"]))
+    return feasible(sorted(found, key=lambda each: list(KINDS).index(each["kind"])), status)
 
 
 def verdict(facts: Facts) -> str:

@@ -80,7 +80,7 @@ def _no_majority(status: Status) -> Problem:
         remedy = [(say, command)]
     else:
         which = names(missing, "or") if needed == 1 else f"{needed} of {names(missing)}"
-        start = start_command(missing[0]) if away else ""
+        start = start_command(status, missing[0]) if away else ""
         is_durable = status.unusable_fields is not None
         symptom = "does not return" if is_durable else "fails at an entry or does not return"
         stuck = "restart them" if is_durable else f"use `raft skip`; see {_SKIP}"
@@ -101,6 +101,9 @@ def _recovery(status: Status) -> tuple[str, str]:
     """Return the first step of a recovery. No node is named while another may have more entries."""
     id, directory = status.id, quote(status.data_directory)
     others = [each for each in status.members if each.id != id]
+    if status.needed_keys:
+        keys = f"--config {quote(status.config_file)}" if status.config_file else ""
+        directory = f"{keys or '--encryption-keys KEYS'} {directory}"
     if status.directory_lost:
         return f"put back the directory of {id}, or restore a backup into a new cluster.", ""
     # Beyond three members, a second one can survive without being enough for a majority.
@@ -126,7 +129,7 @@ def _leaderless(status: Status) -> Problem:
     steps = []
     if repairing and gone:
         say = f"Start {names(gone)}, which may have the entries that {names(repairing)} lost:"
-        steps.append((say, start_command(gone[0])))
+        steps.append((say, start_command(status, gone[0])))
     if repairing and len(repairing) == len(running):
         effect = (
             f"No leader can be elected: the logs of {names(repairing)} are under repair, and only "
@@ -160,33 +163,57 @@ def _third_voter(status: Status) -> tuple[str, str]:
     return "Start a third node, and let it join:", join_command(status)
 
 
-_CHANGES: Final = ("raft member", "raft join")
+_CHANGES: Final = ("raft member", "raft join", "raft rejoin")
 
 
 def feasible(found: list[Problem], status: Status | None = None) -> list[Problem]:
-    """Return the problems without the commands that the cluster would refuse at present."""
+    """Return the problems without the commands that would fail, or do harm, at present.
+
+    The order stays, except that critical problems come first, and that a problem without a command
+    left goes behind the others of its level. It gets the key `postponed`.
+    """
     kinds = {each["kind"] for each in found}
     if "no-majority" in kinds:
         say = "Members cannot change without a majority. Regain it first"
+        found = _postponed(found, _CHANGES, say)
+    elif "disputed" in kinds:
+        say = "A change of members could give a majority to the wrong data. End the dispute first"
+        found = _postponed(found, _CHANGES, say)
+    elif _stores_no_change(kinds, status):
+        say = "Members cannot change while writes fail. Solve the other problems first"
         found = _postponed(found, _CHANGES, say)
     elif status is not None and (status.target or status.joint):
         say = "A membership change is in progress, and no other can begin. Wait for its end"
         found = _postponed(found, _CHANGES, say)
     elif "moved" in kinds:
         say = "No node can join while the log lacks a member's address. Register it first"
-        found = _postponed(found, ("raft join",), say)
+        found = _postponed(found, ("raft join", "raft rejoin", "raft member replace"), say)
     if status is not None and status.receiving_backup:
         say = "A restore is in progress, so no snapshot or backup can be taken. Wait for its end"
         found = _postponed(found, ("raft snapshot", "raft backup", "raft restore"), say)
-    return found
+    return sorted(found, key=lambda each: (each["level"] != "critical", "postponed" in each))
+
+
+def _stores_no_change(kinds: set[str], status: Status | None) -> bool:
+    """Return whether too few voters can store an entry, or the leader applies none."""
+    if status is None:
+        return "no-writes" in kinds and bool(kinds & {"disk-full", "directory-lost"})
+    voters = [each for each in status.running if each.role == "voter"]
+    full_count = sum(status.freshest(each).storage_full for each in voters)
+    is_held = any(it.id == status.leader and status.freshest(it).machine_held for it in voters)
+    return is_held or full_count > status.spare_voters
 
 
 def _postponed(found: list[Problem], commands: tuple[str, ...], say: str) -> list[Problem]:
     """Replace the steps that run one of `commands` with a step that says why they must wait."""
     later = {"say": f"{say}, and check the status again.", "run": ""}
 
-    def without(steps: list[dict[str, str]]) -> list[dict[str, str]]:
-        kept = [each for each in steps if not each["run"].startswith(commands)]
-        return steps if kept == steps else [*kept, later]
+    def without(problem: Problem) -> Problem:
+        kept = [each for each in problem["remedy"] if not each["run"].startswith(commands)]
+        if kept == problem["remedy"]:
+            return problem
+        # A problem with a command that still works, such as a start, need not wait.
+        mark = {} if any(each["run"] for each in kept) else {"postponed": True}
+        return {**problem, "remedy": [*kept, later], **mark}
 
-    return [{**each, "remedy": without(each["remedy"])} for each in found]
+    return list(map(without, found))

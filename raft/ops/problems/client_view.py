@@ -65,7 +65,7 @@ def seen_from_outside(
         elif id in untrusted and id not in explained:
             effect = "This command trusts the other nodes' certificates, but not its one."
             corrected.append(AUTHORITY.at(id, effect, ROTATION))
-    return sorted(feasible(corrected), key=lambda each: each["level"] != "critical")
+    return feasible(corrected)
 
 
 def _to_regain_majority(

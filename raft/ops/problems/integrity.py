@@ -7,7 +7,7 @@ from shlex import quote
 from typing import Final
 
 from raft.ops.problems.kinds import Problem, check, check_running, declare
-from raft.ops.problems.phrases import FINISH_SQLITE, NEW_NODE, names, replace_command
+from raft.ops.problems.phrases import FINISH_SQLITE, keys_option, names, rejoin_step
 from raft.ops.problems.upgrades import engines
 from raft.ops.status.member import MemberStatus
 from raft.ops.status.node import Status
@@ -23,7 +23,7 @@ def diverged(status: Status, id: str, index: int, others: str) -> Problem:
         f"serves. {others}".strip(),
         ('Keep its data directory, and find out why; see "Troubleshooting" in the manual.', ""),
         ("Check its state machine: a node that is given none runs kv.", ""),
-        (f"Start {NEW_NODE}", replace_command(status, id)),
+        rejoin_step(status, id, when="When the cause is corrected,"),
     )
 
 
@@ -88,11 +88,11 @@ def _keep_one_state(status: Status) -> tuple[tuple[str, str], ...]:
     return (
         (
             "If they still differ, stop all clients, compare the data, and save the right node's:",
-            "raft backup -e ADDRESS chosen.backup",
+            f"raft backup -e ADDRESS chosen.backup{keys_option(status)}",
         ),
         (
             "Give that state to all nodes, which ends the dispute. Then correct the cause:",
-            f"raft restore chosen.backup --replace --cluster {quote(name)}",
+            f"raft restore chosen.backup --replace --cluster {quote(name)}{keys_option(status)}",
         ),
     )
 

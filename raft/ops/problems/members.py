@@ -6,7 +6,6 @@ import re
 import shlex
 from collections import Counter
 from collections.abc import Iterator
-from shlex import quote
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,9 +16,12 @@ from raft.ops.problems.phrases import (
     LOST_MAJORITY,
     NEW_NODE,
     address,
-    join_command,
+    cluster_option,
+    keys_option,
     names,
+    rejoin_step,
     remaining_tolerance,
+    remove_command,
     replace_command,
     start_command,
 )
@@ -55,7 +57,7 @@ UNREACHABLE: Final = declare("unreachable", "warning", 240, "{id} is unreachable
 
 def _unreachable(status: Status, member: MemberStatus) -> Problem:
     id = member.id
-    start = f"If its process has exited, {_START}", start_command(id)
+    start = f"If its process has exited, {_START}", start_command(status, id)
     reach = (
         "If it is running, check that the other nodes can connect to "
         f"{readable(member.peer_address)}."
@@ -66,15 +68,15 @@ def _unreachable(status: Status, member: MemberStatus) -> Problem:
         # The voters that are up would tolerate more failures as a cluster of their own.
         if status.writes_work and (status.voters_up - 1) // 2 > status.spare_voters:
             say = "If it is permanently gone, remove it, so that a majority needs fewer nodes:"
-            last = say, f"raft member remove {quote(id)}"
+            last = say, remove_command(status, id)
     elif member.role == "joining":
         effect = "It is being added, and other membership changes have to wait."
         last = "If it stays unreachable, the leader cancels the change automatically.", ""
     else:
         effect = "It is a learner, so writes do not depend on it."
-        last = "If it is permanently gone, remove it:", f"raft member remove {quote(id)}"
+        last = "If it is permanently gone, remove it:", remove_command(status, id)
     if failure := member.failure:
-        again = f"Remove the cause, and {_START}", start_command(id)
+        again = f"Remove the cause, and {_START}", start_command(status, id)
         return UNREACHABLE.at(id, f"It has stopped: {failure} {effect}", again, last)
     return UNREACHABLE.at(id, effect, start, (reach, ""), last)
 
@@ -108,23 +110,17 @@ def must_join(status: Status, id: str, member: MemberStatus, others: str) -> Pro
     """Return the problem of node `id`, which must join again according to `member`'s refusal."""
     # The remedy below replaces the one in the refusal, which may not be possible now.
     reason = re.sub(f"[:;] {REJOIN}$", "", member.refusal)
-    joined = join_command(status, id, id)
-    if id == status.id:
-        joined = join_command(Status(members=[member]), id, id)
-    steps = [
-        ("Remove it from the cluster:", f"raft member remove {quote(id)}"),
-        ("Start it with an empty data directory and without [[members]], and let it join:", joined),
-    ]
+    endpoint = address(Status(members=[member])) if id == status.id else ""
+    steps = [rejoin_step(status, id, endpoint)]
     if member.refusal_kind in RECOVERIES:
-        # A recovery has removed it already.
-        del steps[0]
-    elif id == status.id and not _may_have_majority(status):
+        return REFUSED.at(id, _refusal_text(reason, others), *steps)
+    if id == status.id and not _may_have_majority(status):
         say = (
             "Too few voters seem to have their data, and then only `raft recover` helps "
             f"(see {LOST_MAJORITY}). If the others serve from old copies, back them up first, "
             "for their newer writes. Ask a node that has the data:"
         )
-        steps = [(say, f"raft status --endpoint {address(Status(members=[member]))}")]
+        steps = [(say, f"raft status --endpoint {endpoint}")]
     elif id == member.id and member.client_address:
         say = (
             "If it runs with an empty data directory and without [[members]], as a pod with a new "
@@ -132,7 +128,7 @@ def must_join(status: Status, id: str, member: MemberStatus, others: str) -> Pro
         )
         addresses = map(readable, (member.peer_address, member.client_address))
         again = shlex.join(["raft", "member", "replace", id, id, *addresses])
-        steps[:1] = [(say, again), ("Otherwise remove it from the cluster:", steps[0][1])]
+        steps = [(say, again + cluster_option(status)), rejoin_step(status, id, when="Otherwise")]
     return REFUSED.at(id, _refusal_text(reason, others), *steps)
 
 
@@ -161,7 +157,7 @@ def left_behind(facts: Facts, recovered_facts: Facts) -> Problem:
     """Return the problem of a node that missed a recovery, given a status from after that."""
     status, recovered = Status.of(facts), Status.of(recovered_facts)
     if status.leader:
-        return split(status.id, recovered.id)
+        return split(status, recovered.id)
     own = (each for each in recovered.members if each.id == recovered.id)
     member = replace(
         next(own, MemberStatus(id=recovered.id)),
@@ -174,13 +170,14 @@ def left_behind(facts: Facts, recovered_facts: Facts) -> Problem:
 SPLIT: Final = declare("split", "critical", 30, "{id} is serving as a second cluster")
 
 
-def split(id: str, recovered: str) -> Problem:
-    """Return the problem of the node `recovered`, which serves beside the cluster of `id`."""
+def split(status: Status, recovered: str) -> Problem:
+    """Return the problem of the node `recovered`, which serves beside the cluster of `status`."""
+    id, backup = status.id, f"raft backup FILE -e ADDRESS{keys_option(status)}"
     return SPLIT.at(
         recovered,
         f"It was force-recovered while {id} and a majority kept running. Each side may have "
         "accepted writes that the other lacks.",
-        ("Stop the clients, and take a backup of each side:", "raft backup FILE -e ADDRESS"),
+        ("Stop the clients, and take a backup of each side:", backup),
         (
             'Keep one side, and let the others join it again; see "Troubleshooting" in the manual.',
             "",
@@ -195,7 +192,7 @@ HELD: Final = declare("held", "critical", 170, "{id} applies no entries: it runs
 def _held(status: Status, member: MemberStatus) -> Iterator[Problem]:
     id = member.id
     if status.freshest(member).machine_held:
-        start = "When `raft skip` is done, restart it without --hold:", start_command(id)
+        start = "When `raft skip` is done, restart it without --hold:", start_command(status, id)
         yield HELD.at(
             id, "It serves no writes or reads until it is restarted without --hold.", start
         )

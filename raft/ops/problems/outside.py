@@ -7,7 +7,7 @@ from typing import Final
 from raft.ops.problems.integrity import diverged
 from raft.ops.problems.kinds import Problem, declare
 from raft.ops.problems.members import RECOVERIES, must_join, refused, split
-from raft.ops.problems.phrases import LOST_HOSTS, join_command, names, start_command
+from raft.ops.problems.phrases import LOST_HOSTS, join_command, names, rejoin_step, start_command
 from raft.ops.problems.storage import damaged_database
 from raft.ops.status.node import Status
 
@@ -26,24 +26,21 @@ def why_outside(status: Status) -> Problem | None:
     if status.role == "diverged":
         return diverged(status, id, status.diverged[id], "")
     if status.role == "stopped":
-        again = "Fix the cause that its log reports, and start it again:", start_command(id)
+        again = "Fix the cause that its log reports, and start it again:", start_command(status, id)
         return FAILED.at(id, status.failure or "It was told to stop.", again)
     if status.removed:
         return REMOVED.at(
             id,
             "It receives no new entries. The other nodes continue without it.",
             ("Stop its process, and take its address out of your clients' lists.", ""),
-            (
-                "To bring it back, empty its data directory, start it, and let it join:",
-                join_command(status, id, id),
-            ),
+            rejoin_step(status, id, when="To bring it back,"),
         )
     if not status.members:
         return _no_cluster(status, id)
     others = [each for each in status.members if each.id != id]
     if knowing := [each for each in others if each.stale_node == id]:
         if status.leader and knowing[0].refusal_kind in RECOVERIES:
-            return split(id, knowing[0].id)
+            return split(status, knowing[0].id)
         return must_join(status, id, knowing[0], "")
     refusing = [each for each in others if each.refusal]
     refusing = [each for each in refusing if not each.stale_node]
@@ -54,7 +51,7 @@ def why_outside(status: Status) -> Problem | None:
             "",
             f"All first members must answer once before the cluster bootstraps; {id} has not "
             f"heard from {names(awaited)}.",
-            (f"Start {names(awaited)}:", start_command(awaited[0])),
+            (f"Start {names(awaited)}:", start_command(status, awaited[0])),
             (
                 (
                     "If all are running, check the network, and that all configuration files have "

@@ -5,6 +5,7 @@ The commands are meant to be copied into a shell, so names and addresses in them
 
 from __future__ import annotations
 
+import os
 from shlex import quote
 from typing import Final
 
@@ -35,9 +36,52 @@ def names(ids: list[str], word: str = "and") -> str:
     return ids[0] if len(ids) == 1 else f"{', '.join(ids[:-1])} {word} {ids[-1]}"
 
 
-def start_command(id: str) -> str:
+def config_path(status: Status, id: str) -> str:
+    """Return the probable path of the configuration file of node `id`.
+
+    A node knows only its own path. If that is named after the node, the others' probably are too.
+    """
+    directory, name = os.path.split(status.config_file)
+    if id == status.id and name:
+        return status.config_file
+    return os.path.join(directory if name == f"{status.id}.toml" else "", f"{id}.toml")
+
+
+def start_command(status: Status, id: str) -> str:
     """Return the command that starts node `id`."""
-    return f"twistd -n --pidfile= raft --config {quote(f'{id}.toml')}"
+    return f"twistd -n --pidfile= raft --config {quote(config_path(status, id))}"
+
+
+def cluster_option(status: Status) -> str:
+    """Return the option without which a destructive command refuses a saved context."""
+    name = status.cluster or status.cluster_id
+    return f" --cluster {quote(name)}" if name else ""
+
+
+def is_encrypted(status: Status) -> bool:
+    """Return whether any member encrypts its data."""
+    return bool(status.encryption_key) or any(each.encrypts for each in status.members)
+
+
+def keys_option(status: Status) -> str:
+    """Return the option that a backup or a restore needs if the cluster encrypts its data."""
+    return " --encryption-keys KEYS" if is_encrypted(status) else ""
+
+
+def remove_command(status: Status, id: str) -> str:
+    """Return the command that removes the member `id`."""
+    return f"raft member remove {quote(id)}{cluster_option(status)}"
+
+
+def rejoin_step(status: Status, id: str, endpoint: str = "", when: str = "") -> tuple[str, str]:
+    """Return the step that lets node `id` join again. `when` begins its sentence."""
+    say = (
+        "stop it, delete any [[members]] from its file, and let it join again. Run this on its "
+        "host; it keeps the old data directory under another name:"
+    )
+    options = f"--config {quote(config_path(status, id))} -e {endpoint or address(status, id)}"
+    command = f"raft rejoin {options}{cluster_option(status)}"
+    return f"{when} {say}" if when else say[0].upper() + say[1:], command
 
 
 def address(status: Status, other_than: str = "") -> str:
@@ -54,7 +98,7 @@ def join_command(status: Status, other_than: str = "", id: str = "new") -> str:
 
 def replace_command(status: Status, id: str) -> str:
     """Return the command that lets a new node take the place of `id`."""
-    return f"{join_command(status, id)} --replace {quote(id)}"
+    return f"{join_command(status, id)} --replace {quote(id)}{cluster_option(status)}"
 
 
 def remaining_tolerance(status: Status) -> str:

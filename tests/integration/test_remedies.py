@@ -1,0 +1,335 @@
+"""The status is a runbook: each problem raises an alert, and each printed command works.
+
+A new kind of problem needs a row in `RUNBOOK`.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+from collections.abc import Callable
+from itertools import permutations
+from pathlib import Path
+
+import click
+import pytest
+import yaml
+from attrs import Factory, frozen
+
+from raft.cli import main
+from raft.ops.problems import KINDS, problems, seen_from_outside
+from tests.integration import incidents
+from tests.integration.incidents import scene as scene
+from tests.integration.incidents import until
+from tests.ops.statuses import PROBLEMS, status_with
+from tests.ops.test_deploy import DEPLOY, run
+
+ROOT = Path(__file__).parents[2]
+
+
+@frozen
+class Row:
+    """What an operator gets for one kind of problem.
+
+    Attributes:
+        alert: the shipped alert that it raises.
+        metrics: what a node reports meanwhile, if the alert does not look at `raft_problems`.
+        incident: causes it in a real cluster, and follows the remedy.
+        like: without an incident, the kind whose incident runs the same commands.
+        test: without either, the test that runs its commands, in a cluster of its own.
+    """
+
+    alert: str = "RaftProblem"
+    metrics: dict[str, float] = Factory(dict)
+    incident: Callable[[incidents.Scene], None] | None = None
+    like: str = ""
+    test: str = ""
+
+
+CRITICAL = "RaftCriticalProblem"
+NO_LEADER = {"alert": "RaftNoLeader", "metrics": {"raft_leader_known": 0}}
+FULL = {"alert": "RaftDiskFull", "metrics": {"raft_storage_full": 1}}
+NOT_LOADED = Row("RaftCertificateNotLoaded", {"raft_tls_reload_failed": 1})
+RENEWAL = "integration/test_runbooks.py::test_a_cluster_is_deployed_and_maintained"
+FINALIZE = (
+    "integration/test_bad_calls.py::"
+    "test_with_manual_upgrades_the_first_node_rehearses_and_stays_ready"
+)
+ROWS = "objects/durable/test_indexes.py::test_corrections_and_imports_are_checked_and_name_the_rows"
+JOBS = "objects/ops/test_failed_jobs.py::test_one_command_retries_all_failed_jobs_of_a_queue"
+TIMERS = "objects/test_operator.py::test_an_operator_handles_timers_locks_and_queues"
+HOLD = "integration/test_page.py::test_the_application_is_shown_without_its_rows"
+LIMITS = "cli/test_followed_advice.py::test_the_advice_on_rows_jobs_and_limits"
+
+RUNBOOK = {
+    "no-majority": Row(**NO_LEADER, incident=incidents.most_nodes_are_down),
+    "founding": Row(**NO_LEADER),
+    "split": Row("RaftSecondCluster", like="disputed"),
+    "refused": Row(CRITICAL, incident=incidents.a_volume_is_lost),
+    "outage": Row("RaftWritesAndReadsFail", {"raft_reads_work": 0, "raft_leader_known": 1}),
+    "no-writes": Row("RaftWritesFail", {"raft_writes_work": 0, "raft_reads_work": 1}),
+    "failed": Row("RaftNodeFailed", {"raft_failed": 1}),
+    "diverged": Row("RaftDataDiffers", {"raft_diverged_index": 7}, incidents.a_node_has_diverged),
+    "disputed": Row("RaftDataDiffers", {"raft_disputed_index": 7}, incidents.all_nodes_differ),
+    "changed-replay": Row(CRITICAL),
+    "directory-lost": Row(**FULL, incident=incidents.directories_are_deleted),
+    "disk-full": Row(**FULL, incident=incidents.a_disk_is_full),
+    "damaged-log": Row(CRITICAL, like="directory-lost"),
+    "damaged-database": Row(CRITICAL),
+    "unusable-fields": Row(CRITICAL, test=FINALIZE),
+    "quota-full": Row("RaftMemoryShort"),
+    "held": Row(CRITICAL, incident=incidents.a_node_is_held),
+    "expired": Row("RaftCertificateEnds", {"raft_tls_expires_seconds": -1}, test=RENEWAL),
+    "snapshots-differ": Row("RaftSnapshotsDiffer", like="disputed"),
+    "snapshot-doubt": Row(),
+    "removed": Row(incident=incidents.a_node_was_removed),
+    "no-cluster": Row(incident=incidents.a_new_node_waits),
+    # Its only command is `raft status`, which every incident runs.
+    "election": Row(**NO_LEADER, like="no-majority"),
+    "unreachable": Row(incident=incidents.a_node_is_down),
+    # Only the command line can tell it from `unreachable`, which is what the nodes report.
+    "cut-off": Row("RaftVoterMissing", {"raft_voters": 3, "raft_voters_up": 2}, like="unreachable"),
+    "moved": Row(incident=incidents.a_node_has_moved),
+    "no-marker": Row(),
+    "cluster-name": Row(),
+    "ticks-paused": Row(),
+    "failed-command": Row(),
+    "ticks": Row(),
+    "switch-paused": Row(),
+    "migration": Row(test=FINALIZE),
+    "rehearsal": Row(test=ROWS),
+    "shrinking": Row(),
+    "migrating": Row(),
+    "index-fault": Row(),
+    # Every incident begins with its only command, `raft transfer`.
+    "observer": Row(like="unreachable"),
+    "indexing": Row(),
+    "index-rows": Row("RaftIndexRows", test=ROWS),
+    "timers-held": Row("RaftTimersHeld", {"raft_timers_held": 1}, test=HOLD),
+    "limit": Row("RaftLimitNear", {"raft_limit_used": 75, "raft_limit_maximum": 100}, test=LIMITS),
+    "backlog": Row("RaftJobBacklog", {"raft_queue_oldest_seconds": 600}, test=TIMERS),
+    "timers": Row("RaftTimersFailing", {"raft_failing_timers": 2}, test=TIMERS),
+    "orphaned-timers": Row(test=TIMERS),
+    "jobs": Row("RaftJobsFailed", {"raft_failed_jobs": 2}, test=JOBS),
+    "engine-paused": Row(),
+    "engines": Row(),
+    "other-release": Row(),
+    "quota": Row("RaftMemoryShort"),
+    "low-disk": Row("RaftDiskShort"),
+    "low-memory": Row("RaftMemoryShort"),
+    "slow-disk": Row(like="unreachable"),
+    "paused-calls": Row(),
+    "blocking-query": Row(),
+    "slow-call": Row(),
+    "slow-reactor": Row(),
+    "behind": Row("RaftNodeBehind", {"raft_behind_seconds": 31}),
+    "snapshot": Row("RaftSnapshotFails", incident=incidents.snapshots_fail),
+    "snapshot-unchecked": Row(like="snapshot"),
+    "authority": Row("RaftAuthoritiesDiffer", test=RENEWAL),
+    "expires": Row(test=RENEWAL),
+    "client-expires": Row(
+        "RaftClientCertificateEnds", {"raft_tls_client_expires_seconds": 9}, test=RENEWAL
+    ),
+    "access": Row("RaftAccessFilesDiffer"),
+    "access-file": NOT_LOADED,
+    "reload": NOT_LOADED,
+    "unencrypted": Row(incident=incidents.a_node_does_not_encrypt),
+    "plain-files": Row(),
+    "other-callers": Row(),
+    "no-spare": Row(incident=incidents.two_voters_are_left),
+}
+
+
+def commands_in(found):
+    steps = (step["run"] for each in found for step in each["remedy"])
+    return [each for each in steps if each.startswith("raft ")]
+
+
+def test_each_kind_of_problem_has_a_row():
+    assert set(RUNBOOK) == set(KINDS)
+
+
+@pytest.mark.integration
+def test_each_problem_raises_its_alert_and_no_other(tmp_path):
+    def case(kind, row):
+        series = {f'raft_problems{{job="a",kind="{kind}"}}': int(kind != "cut-off")}
+        series |= {f'{name}{{job="a"}}': value for name, value in row.metrics.items()}
+        check = {
+            "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+            "eval_time": "65m",
+            "exp_samples": [{"labels": f'{{alertname="{row.alert}"}}', "value": 1}],
+        }
+        given = [{"series": name, "values": f"{value}x70"} for name, value in series.items()]
+        return {"name": kind, "interval": "1m", "input_series": given, "promql_expr_test": [check]}
+
+    tests = [case(*each) for each in RUNBOOK.items()]
+    rules = {"rule_files": [str(DEPLOY / "alerts.yaml")], "evaluation_interval": "5m"}
+    (tmp_path / "t").write_text(yaml.dump({**rules, "tests": tests}))
+    run("promtool", "test", "rules", tmp_path / "t")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_command_names_the_cluster_and_the_keys_and_some_test_runs_it(kind):
+    encrypted = {"encryption_key": "01", "needed_keys": ["01"], "config_file": "/etc/a.toml"}
+    row, commands = RUNBOOK[kind], commands_in(problems(status_with(kind) | encrypted))
+    for line in commands:
+        words, command = shlex.split(line)[1:], main.raft
+        while isinstance(command, click.Group):
+            command = command.get_command(None, words.pop(0))
+        options = {name for each in command.params for name in each.opts}
+        asks = "--replace" in words or "--replace" not in options
+        if {"--yes", "--context"} <= options and asks:
+            assert "--cluster" in words, line
+        if "--encryption-keys" in options:
+            assert {"--encryption-keys", "--config"} & set(words), line
+    assert bool(commands) <= bool(row.incident or row.like or row.test)
+    assert not row.like or RUNBOOK[row.like].incident
+    if row.test:
+        file, name = row.test.split("::")
+        assert f"def {name}(" in (ROOT / "tests" / file).read_text()
+
+
+@pytest.mark.integration
+@pytest.mark.deep
+@pytest.mark.no_fork
+@pytest.mark.deadline(300)
+@pytest.mark.parametrize("kind", [kind for kind, row in RUNBOOK.items() if row.incident])
+def test_the_printed_commands_run_and_end_the_problem(kind, scene):
+    RUNBOOK[kind].incident(scene)
+    scene.is_over(kind)
+    assert scene.printed <= scene.followed
+    assert "first" in scene.raft("read 0")
+
+
+# Two problems at once.
+
+LIKELY = {
+    "unreachable": "gone",
+    "refused": "gone",
+    "diverged": "gone",
+    "damaged-database": "gone",
+    "disk-full": "full",
+    "directory-lost": "full",
+    "low-disk": "",
+    "damaged-log": "",
+    "slow-disk": "",
+    "snapshot": "",
+}
+"""The ten most likely problems of a member, and why it then stores no entry."""
+
+
+def status_with_both(first, second, size):
+    status = status_with()
+    well = status["members"][1]
+    status["members"][1:] = [well | {"id": id} for id in "bcde"[: size - 1]]
+    for member, kind in zip(status["members"][1:], (first, second), strict=False):
+        member |= PROBLEMS[kind][1] | ({"stale_node": member["id"]} if kind == "refused" else {})
+    causes = [LIKELY[first], LIKELY[second]]
+    up, needed = size - causes.count("gone"), size // 2 + 1
+    can_store = up - causes.count("full") >= needed
+    status |= {"voters": size, "voters_up": up, "voters_needed": needed, "writes_work": can_store}
+    if up >= needed and not can_store:
+        status |= {"outage": {"kind": "members", "cause": "full disks"}, "reads_work": True}
+    return status
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_of_two_problems_the_first_remedy_can_succeed(size):
+    for pair in permutations(LIKELY, 2):
+        status = status_with_both(*pair, size)
+        found = seen_from_outside(problems(status), ["a"], {})
+        changes = [it for it in commands_in(found) if re.match("raft (member|join|rejoin)", it)]
+        if status["writes_work"]:
+            assert {each["kind"] for each in found} == set(pair)
+            assert not any("postponed" in each for each in found), pair
+        else:
+            assert changes == [], pair
+            # The verdict `no-writes` only refers to the problems below it.
+            first = next(each for each in found if each["kind"] != "no-writes")
+            repairs = "no-majority", "disk-full", "directory-lost", "damaged-database"
+            assert first["kind"] in repairs, pair
+
+
+def test_no_member_is_changed_during_a_dispute_or_under_a_held_leader():
+    for meanwhile in ("disputed", "held"):
+        found = problems(status_with("unreachable") | PROBLEMS[meanwhile][0])
+        assert not [each for each in commands_in(found) if each.startswith("raft join")]
+
+
+real = [pytest.mark.integration, pytest.mark.no_fork, pytest.mark.deadline(300)]
+
+
+def with_processes(test):
+    for mark in real:
+        test = mark(test)
+    return test
+
+
+@pytest.mark.deep
+@with_processes
+def test_a_lost_volume_waits_for_a_full_disk(scene):
+    scene.fill("node2")
+    scene.wipe("node3")
+    scene.problem("refused")
+    found = [each for each in scene.problems() if each["kind"] != "no-writes"]
+    assert (found[0]["kind"], len(commands_in(found))) == ("disk-full", 1)
+    scene.problem("no-writes")
+    node = scene.nodes["node3"].place
+    replace = f"member replace node3 node3 {node.peers} {node.clients} --yes --cluster orders"
+    assert "nothing was done" in scene.raft(replace, fails=True)
+    (scene.nodes["node2"].data_directory / "ballast").unlink()
+    scene.is_over("no-writes")
+    scene.is_over("disk-full")
+    scene.follow(scene.remedy("refused")["raft member replace"])
+    scene.is_over("refused")
+
+
+@with_processes
+def test_rejoin_refuses_what_is_unsafe_and_finishes_when_it_is_run_again(scene):
+    rejoin, node = "rejoin -c node3.toml --yes --cluster orders", scene.nodes["node3"]
+    assert "must list no members" in scene.raft(rejoin, fails=True)
+    scene.delete_members("node3")
+    assert "nothing was done" in scene.raft(rejoin)
+    scene.stop("node2", "node3")
+    assert "nothing was done" in scene.raft(rejoin, fails=True)
+    assert not [*scene.path.glob("*before-rejoin*")]
+    scene.nodes["node2"].start()
+    scene.raft("member can-stop node3 --wait 60")
+    said = " ".join(scene.raft(f"{rejoin} --wait 3", fails=True).split())
+    assert "node3 is out of the cluster and its old data is in" in said
+    assert "Run this command again to finish" in said
+    node.start()
+    until(lambda: "node3" in scene.attempt(f"status -e {node.address}")[0], lambda: node.log)
+    assert "node3 has joined again" in scene.raft(rejoin)
+    (old,) = scene.path.glob("*before-rejoin*")
+    assert (old / "identity").exists()
+    assert "first" in scene.raft(f"read 0 --consistency local -e {node.address}")
+
+
+@pytest.mark.deep
+@with_processes
+def test_a_learner_on_a_mount_point_joins_again_as_a_learner(scene):
+    scene.raft("member demote node3")
+    scene.stop("node3")
+    directory = scene.nodes["node3"].data_directory
+    moved = directory.rename(directory.with_name("moved"))
+    scene.mounts.mount(directory, 64 << 20)
+    shutil.copytree(moved, directory, dirs_exist_ok=True)
+    scene.rejoin("raft rejoin -c node3.toml --cluster orders", "node3")
+    assert len([*directory.glob("before-rejoin-*/identity")]) == 1
+    assert re.search(r"node3 +learner", scene.raft("member list"))
+
+
+@pytest.mark.deep
+@with_processes
+def test_a_node_that_could_not_start_from_its_files_must_keep_running(scene):
+    ask, keys = "member can-stop node3 --wait 60", scene.path / "data.keys"
+    needed = keys.read_text()
+    keys.write_text("ab" * 32)
+    assert "Put that key back" in scene.raft(ask, fails=True)
+    assert "only an admin" in scene.raft(f"{ask} --certificate tls/reader.pem")
+    keys.write_text(f"{'ab' * 32}\n{needed}")
+    scene.raft(ask)
+    scene.edit("node3", "[listen]", "[lisen]")
+    assert "lisen" in scene.raft(ask, fails=True)
