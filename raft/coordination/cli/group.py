@@ -290,7 +290,7 @@ def purge(cluster: Cluster, as_json: bool, queue: str, yes: bool, name: str | No
     if not (yes or sys.stdin.isatty()):
         raise click.ClickException(f"this would remove {found} job(s); to confirm, pass --yes")
     ask(cluster, yes, name, printable(f"remove the {found} job(s) of {queue}?"))
-    with connect(cluster, sessions=True) as client:
+    with connect(cluster) as client:
         count = _purge(client, queue)
         counts = client.read(["queue", queue])
     text = printable(f"Removed {count:,} job(s) of {queue}; {counts['given']:,} still running.")
