@@ -47,5 +47,6 @@ async def find(seat: str) -> object:
 
 @app.exception_handler(RaftError)
 async def failed(_: Request, error: RaftError) -> JSONResponse:
-    status = 400 if error.outcome == "refused" else 503
+    awaits_migration = getattr(error, "reason", "") == "stored-types"
+    status = 400 if error.outcome == "refused" and not awaits_migration else 503
     return JSONResponse({"detail": str(error)}, 409 if isinstance(error, SeatTaken) else status)

@@ -35,7 +35,8 @@ async def find(_: IRequest, seat: str) -> bytes:
 
 @app.handle_errors(raft.RaftError)
 def failed(request: IRequest, failure: Failure) -> bytes:
-    status = 400 if failure.check(raft.Refused) else 503
+    awaits_migration = getattr(failure.value, "reason", "") == "stored-types"
+    status = 400 if failure.check(raft.Refused) and not awaits_migration else 503
     request.setResponseCode(409 if failure.check(SeatTaken) else status)
     return msgspec.json.encode({"detail": str(failure.value)})
 

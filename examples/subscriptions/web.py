@@ -43,5 +43,6 @@ async def refused(_: Request, error: Refusal) -> JSONResponse:
 
 @app.exception_handler(RaftError)
 async def failed(_: Request, error: RaftError) -> JSONResponse:
-    status = 400 if error.outcome == "refused" else 503
+    awaits_migration = getattr(error, "reason", "") == "stored-types"
+    status = 400 if error.outcome == "refused" and not awaits_migration else 503
     return JSONResponse({"detail": str(error)}, 500 if isinstance(error, CommandFailed) else status)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import Any
+
+from raft.internal_interfaces import DEVELOPMENT
 
 
 def _restore_streams() -> None:
@@ -16,6 +19,7 @@ def main() -> None:
     from twisted.internet import reactor
     from twisted.scripts import twistd
 
+    os.environ[DEVELOPMENT] = "1"
     untyped: Any = reactor
     untyped.callWhenRunning(_restore_streams)
     twistd.run()

@@ -13,7 +13,8 @@ def answer(call: Callable[[], object]) -> JsonResponse:
     try:
         return JsonResponse({"result": call()})
     except RaftError as error:
-        other = 400 if error.outcome == "refused" else 503
+        awaits_migration = getattr(error, "reason", "") == "stored-types"
+        other = 400 if error.outcome == "refused" and not awaits_migration else 503
         status = 409 if isinstance(error, Unavailable) else other
         return JsonResponse({"error": str(error)}, status=status)
 

@@ -34,6 +34,11 @@ if TYPE_CHECKING:
 
 STATE_SECONDS = 60.0
 NODES_ONLY = "The nodes would start with this code. To check callers and workers too, give FILE."
+VERDICTS = {
+    "safe": ("safe, if you follow the plan.", "green"),
+    "safe-with-pause": ("safe, if you follow the plan, which stops callers for a while.", "yellow"),
+    "unsafe": ("not safe. Correct what breaks before you deploy.", "red"),
+}
 
 _worker_option = click.option(
     "--worker",
@@ -106,9 +111,9 @@ def check(
     an option that names a cluster, the command reads its state into memory, which needs the admin
     role. Without FILE it then only says whether a node would start.
 
-    The exit code is 0 if no call fails and no value is lost in the printed order. It is 1 if a node
-    would refuse the code, or if callers or jobs would fail in any order. It is 2 if a file, a class
-    or the cluster cannot be read.
+    The exit code is 0 if no call fails and no value is lost in the printed order. It is 1 if the
+    deploy is not safe, or is safe only if callers are stopped for it; the verdict says which. It is
+    2 if a file, a class or the cluster cannot be read.
     """
     from raft.objects.release.plan import Finding, Report
 
@@ -186,11 +191,15 @@ def _print(report: Report) -> None:
 
     for each in sorted(report.changes, key=lambda each: each.verdict != "safe"):
         prefix = {"safe": "", "breaks": "BREAKS: ", "accepted": "Accepted: "}[each.verdict]
-        say(prefix + each.text, "red" if each.verdict == "breaks" else None)
+        color = "red" if each.verdict == "breaks" else None
+        if color and each.needs_pause:
+            prefix, color = "Needs a pause: ", "yellow"
+        say(prefix + each.text, color)
         if each.verdict == "breaks" and each.remedy:
             say(f"  {each.remedy}")
         if each.verdict == "breaks" and not each.stops_nodes:
-            say(f"  If that does not concern you, add --accept {each.name}")
+            why = "you follow the plan" if each.needs_pause else "that does not concern you"
+            say(f"  If {why}, add --accept {each.name}")
     if not report.changes:
         unless = ", unless a constraint has" * (UNKNOWN_CONSTRAINTS in report.conditions)
         say(f"Nothing has changed that another release depends on{unless}.")
@@ -203,9 +212,15 @@ def _print(report: Report) -> None:
         say(f"- {condition}")
     if report.plan:
         click.echo()
-        say("Plan:" if report.ok else "Plan, if you accept what breaks:", bold=True)
+        say(
+            "Plan, if you accept what breaks:" if report.verdict == "unsafe" else "Plan:", bold=True
+        )
     for number, step in enumerate(report.plan, 1):
         say(f"{number}. {step}")
+    if report.plan or not report.ok:
+        text, color = VERDICTS[report.verdict]
+        click.echo()
+        say(f"Verdict: {text}", color)
 
 
 def _described(name: str, worker_names: Sequence[str]) -> tuple[Description, Served]:

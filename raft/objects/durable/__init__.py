@@ -9,8 +9,8 @@ Each folder imports only those above it in this list:
     values       converts keys, rows, arguments and results
     state        holds the replicated bytes
     rows         has the fields, and the rows of one call
-    queues       has the jobs
     schema       compares the types of releases
+    queues       has the jobs
     methods      describes commands and queries
     indexes      builds and maintains indexes
     timers       has timers, schedules and passes

@@ -13,13 +13,14 @@ from typing import Any, Final
 from attrs import Factory, define
 
 from raft.node.context import NodeContext
-from raft.objects.node.fork import is_pipelined, words_of
+from raft.objects.migration_retry import REPEATS
+from raft.objects.node.fork import words_of
 from raft.objects.node.requests import Request
 
 WAIT_SECONDS: Final = 10.0
-"""Once in a term, a session waits so long for a migration that its next command needs. This covers
-the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
-one of the session's commands is near. Pipelined commands wait longer if no others are behind them.
+"""A command that needs a migration waits until its timeout is near. But it holds up the other
+commands of its session only for this long, once in a term, and then fails. This covers the restart
+of the last node, or a change of the leader.
 """
 TIMER_MARGIN_SECONDS: Final = 0.001
 MOST_SESSIONS: Final = 10_000
@@ -27,18 +28,15 @@ MOST_SESSIONS: Final = 10_000
 
 
 @define(eq=False)
-class _Wait:
-    """When the wait of one session ends, and whether it has sent pipelined commands."""
-
-    end: float
-    is_pipelining: bool = False
-
-
-@define(eq=False)
 class _Parked:
-    """The requests of one session, and the time at which they return to the queue."""
+    """The requests of one session.
 
-    wait: _Wait
+    Attributes:
+        wait_end: the end of the session's `WAIT_SECONDS`.
+        resume_at: the time at which the requests return to the queue.
+    """
+
+    wait_end: float
     requests: list[Request] = Factory(list)
     resume_at: float = math.inf
 
@@ -49,7 +47,7 @@ class Parking:
 
     context: NodeContext
     sessions: dict[bytes, _Parked] = Factory(dict)
-    _waits: dict[bytes, _Wait] = Factory(dict)
+    _waits: dict[bytes, float] = Factory(dict)
     _waiting_methods: set[str] = Factory(set)
     _resume_at: float = math.inf
     _timer: Any = None
@@ -64,7 +62,7 @@ class Parking:
         now = self.context.clock()
         if session not in self._waits and len(self._waits) >= MOST_SESSIONS:
             del self._waits[next(iter(self._waits))]
-        parked = _Parked(self._waits.setdefault(session, _Wait(now + WAIT_SECONDS)))
+        parked = _Parked(self._waits.setdefault(session, now + WAIT_SECONDS))
         self._waiting_methods.add(method)
         for each in requests:
             self._append(parked, each)
@@ -98,23 +96,28 @@ class Parking:
         parked.requests.append(request)
         # The timeout of an answered request no longer matters.
         limit = math.inf if request.batch.answered else request.urgent_at
-        if not self._may_wait_longer(parked.wait, request):
-            limit = min(limit, parked.wait.end)
+        if not self._may_wait_longer(request):
+            limit = min(limit, parked.wait_end)
         parked.resume_at = min(parked.resume_at, limit)
 
-    def _may_wait_longer(self, wait: _Wait, request: Request) -> bool:
-        """Return whether a request is pipelined, and has only commands that need the migration.
+    def _may_wait_longer(self, request: Request) -> bool:
+        """Return whether all commands of a request need the migration, and will not be repeated.
 
-        Its client cannot repeat it without changing the order. A blocking client can, and could
-        not send the other threads' commands while this request waits.
+        An asynchronous client cannot repeat a command without changing the order. A blocking proxy
+        can, and its client could not send the other threads' commands while this request waits.
         """
         if not request.session or request.batch.answered:
             return False
-        wait.is_pipelining |= is_pipelined(request)
         calls = (words_of(self.context.replica, each, True) for each in request.payloads)
-        return wait.is_pipelining and all(
-            type(each) is list and each and str(each[0]) in self._waiting_methods for each in calls
-        )
+        return all(map(self._must_wait, calls))
+
+    def _must_wait(self, words: object) -> bool:
+        match words:
+            case [_, _, dict(terms)] if REPEATS in terms:
+                return False
+            case [str(method), *_]:
+                return method in self._waiting_methods
+        return False
 
     def _wake_by(self, time: float) -> None:
         if time < self._resume_at:

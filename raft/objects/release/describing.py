@@ -27,7 +27,7 @@ from raft.objects.durable.rows.shared_fields import unforwarded
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import Store
 from raft.objects.durable.timers.timer_claims import HiddenFields
-from raft.objects.durable.values import pack, unpack
+from raft.objects.durable.values import constraints, pack, unpack
 from raft.objects.durable.values.annotations import converter_of
 from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.job_names import all_names
@@ -35,7 +35,6 @@ from raft.objects.durable.values.marks import without_marks
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.specs import Part, TypeSpec, ValueTypeError
 from raft.objects.methods import Refusal as RefusalError
-from raft.objects.release import constraints
 from raft.objects.release.description import (
     FORMAT,
     KINDS,

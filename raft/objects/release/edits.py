@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from raft.objects.durable.schema import enum_values
 from raft.objects.durable.schema.compatibility import (
     Comparison,
     is_absorbed,
@@ -146,8 +147,7 @@ def _of_members(writer: TypeSpec, reader: TypeSpec) -> Iterator[Unread]:
     if writer.kind not in ("enum", "flag"):
         return
     problems = Comparison("", ()).problems
-    # If no value is missing, each problem is a value that belongs to another member.
-    if any(problems(writer, replace(reader, values=writer.values), "")):
+    if any(enum_values.taken_values(enum_values.members_of(writer), reader)):
         yield Unread(str(writer), is_misread=True)
         return
     for value in writer.values:

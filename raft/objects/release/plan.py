@@ -3,6 +3,9 @@
 Nodes go first, unless older callers fail on new nodes and new callers work with the older ones.
 Workers go with the callers, unless the nodes will enqueue jobs that only new workers can read
 in full.
+
+If calls or jobs would fail in any order, the plan has a *pause*: the older callers stop, and the
+queues run empty, before the nodes are deployed.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ class Finding(Struct):
 
     Attributes:
         stops_nodes: whether a node refuses to start on the data of the previous release.
+        needs_pause: whether it breaks nothing if the plan's pause is kept.
     """
 
     name: str
@@ -37,12 +41,15 @@ class Finding(Struct):
     text: str
     remedy: str = ""
     stops_nodes: bool = False
+    needs_pause: bool = False
 
 
 class Report(Struct):
     """The result of a check.
 
     Attributes:
+        ok: whether nothing breaks even without a pause, apart from what is accepted.
+        verdict: whether the deploy is safe if the plan is followed.
         order: "nodes", "workers" and "callers", in the order of the `plan`.
         plan: its steps. There are none for code that a node would refuse.
         conditions: what the verdict assumes of the data and the callers, the gravest first.
@@ -56,14 +63,22 @@ class Report(Struct):
     plan: list[str] = []
     rollback: Literal["possible", "limited", "impossible"] = "possible"
     unused_accepts: list[str] = []
+    verdict: Literal["safe", "safe-with-pause", "unsafe"] = "safe"
+
+    def __post_init__(self) -> None:
+        """Derive the verdict from the changes."""
+        if breaking := [each for each in self.changes if each.verdict == "breaks"]:
+            self.verdict = "safe-with-pause" if all(it.needs_pause for it in breaking) else "unsafe"
 
 
 def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
     """Choose the order, and judge each change in it."""
     found = [*changes.found.values()]
     nodes_can_wait = not any(it.fails_newer for it in found)
-    callers_first = nodes_can_wait and any(it.fails_older for it in found)
     needs = {each.workers for each in found}
+    # While a queue must stay empty, new callers would fill it on the older nodes.
+    must_drain = any(it.unread_jobs for it in found) or {"first", "last"} <= needs
+    callers_first = nodes_can_wait and not must_drain and any(it.fails_older for it in found)
     # An older worker would run a job without its new fields, and report no error.
     prefers_workers = callers_first or (nodes_can_wait and bool(changes.ignored))
     workers_first = "first" in needs or (prefers_workers and "last" not in needs)
@@ -76,13 +91,14 @@ def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
         return Report(False, findings, order=order, unused_accepts=unused)
     pending = [*_pending_work(changes)]
     is_limited = any(each.postponed for each in found)
+    pause = " A rollback needs the same pause." * any(_pause(changes, order))
     switches = changes.new.version > changes.old.version
     return Report(
         all(each.verdict != "breaks" for each in findings),
         findings,
         [*_conditions(changes, order)],
         order,
-        [*_steps(changes, order), _rollback(changes, is_limited, pending)],
+        [*_steps(changes, order), _rollback(changes, is_limited, pending) + pause],
         "impossible" if switches else "limited" if is_limited or pending else "possible",
         unused,
     )
@@ -95,16 +111,19 @@ def _before_nodes(party: str, order: list[str]) -> bool:
 def _finding(
     change: CodeChange, order: list[str], changes: Changes, accepted: Collection[str]
 ) -> Finding:
-    sentences, breaks = [*change.sentences], change.breaks
+    sentences, needs_pause = [*change.sentences], bool(change.unread_jobs)
     if change.fails_older:
-        start = "From the switch on, older" if changes.due else "On the new nodes, older"
-        sentences.append(f"{start} callers fail in {_calls(change.fails_older)}.")
+        only = f", but only with {listed(change.failing_values, 'or')}" * bool(
+            change.failing_values
+        )
+        calls = _calls(change.fails_older)
+        sentences.append(f"On the new nodes, older callers can fail in {calls}{only}.")
         if _before_nodes("callers", order):
             sentences.append("So the callers go first.")
         else:
-            breaks = True
-            if not change.fails_newer:
-                others = listed([it.name for it in changes.found.values() if it.fails_newer])
+            needs_pause = True
+            others = listed([it.name for it in changes.found.values() if it.fails_newer])
+            if others and not change.fails_newer:
                 sentences.append(
                     f"The callers cannot go first, because they need the new nodes for {others}."
                 )
@@ -114,11 +133,12 @@ def _finding(
         sentences.append("Older workers cannot run such jobs.")
     elif change.workers == "last" and _before_nodes("workers", order):
         sentences.append("The workers must go first, and then cannot run such jobs.")
-        breaks = True
-    if not breaks:
+        needs_pause = True
+    if not (change.breaks or needs_pause):
         return Finding(change.name, "safe", " ".join(sentences))
     verdict: Literal["accepted", "breaks"] = "accepted" if change.name in accepted else "breaks"
-    return Finding(change.name, verdict, " ".join(sentences), change.remedy, change.stops_nodes)
+    text = " ".join(sentences)
+    return Finding(change.name, verdict, text, change.remedy, change.stops_nodes, not change.breaks)
 
 
 def _calls(methods: Collection[str], word: str = "and") -> str:
@@ -179,27 +199,50 @@ def _conditions_of_migration(changes: Changes) -> Iterator[str]:
             "The last voter's restart, `raft upgrade finalize` and the migration together end "
             f"within that timeout too. Otherwise calls that use {listed(sorted(held), 'or')} fail "
             "with stored-types, and change nothing. To avoid that, give those callers a longer "
-            f"timeout{other}."
+            f"timeout{other}. A command of an asynchronous proxy still fails once it has held up "
+            "other commands of its client for 10 s."
         )
+
+
+def _pause(changes: Changes, order: list[str]) -> Iterator[str]:
+    """Yield the first steps of a deploy in which calls or jobs would otherwise fail."""
+    found = changes.found.values()
+    jobs = {it for each in found for it in each.unread_jobs}
+    if _before_nodes("workers", order):
+        jobs |= {each.wait for each in found if each.workers == "last"}
+    if jobs:
+        yield (
+            f"Stop the callers, and wait until {_are_gone(jobs)}. No timer or worker may enqueue "
+            "such a job until the nodes and the workers are deployed."
+        )
+    older = {it for each in found for it in each.fails_older}
+    if older and not _before_nodes("callers", order):
+        yield (
+            f"Stop the callers and workers that use {_calls(older, 'or')}. They stay stopped until "
+            "you deploy them."
+        )
+
+
+def _are_gone(jobs: Iterable[tuple[str, str]]) -> str:
+    return listed([f"the queue {queue!r} has no {name}" for queue, name in sorted(jobs)])
 
 
 def _steps(changes: Changes, order: list[str]) -> Iterator[str]:
     found = changes.found.values()
+    yield from _pause(changes, order)
     for party in order:
         if party == "nodes":
             yield from _steps_of_nodes(changes)
         elif party == "workers" and (waits := [it.wait for it in found if it.workers == "last"]):
-            is_first = _before_nodes(party, order)
-            yield (
-                "Deploy the workers." if is_first else f"When {listed(waits)}, deploy the workers."
-            )
+            is_first, empty = _before_nodes(party, order), _are_gone(waits)
+            yield "Deploy the workers." if is_first else f"When {empty}, deploy the workers."
         else:
             yield f"Deploy the {party}."
     if places := _grouped(it for each in found for it in each.postponed):
-        waits = [f"{action} in {listed(each)}" for action, each in places.items()]
+        later = [f"{action} in {listed(each)}" for action, each in places.items()]
         yield (
             "Wait until nothing runs the previous release, and `raft status` shows no callers of "
-            f"another release. Only then {'; '.join(waits)}. If this code does that at once, move "
+            f"another release. Only then {'; '.join(later)}. If this code does that at once, move "
             "that part to the next release."
         )
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from raft.errors import BadConfiguration, Refused, cause_of
 from raft.formats.backup_file import BackupMeta
-from raft.internal_interfaces import JOB_CLASSES, TIMERS, LogFacts
+from raft.internal_interfaces import CHECKED_TABLES, LogFacts
 from raft.objects.durable.machine import FORMAT, DurableMachine
 from raft.replica.backups import machine_chunks
 
@@ -29,8 +29,9 @@ def refusal_of_nodes(
     machine.active_version = meta.machine_version - FORMAT + 1
     try:
         machine.restore(machine_chunks(content))
-        log = LogFacts({TIMERS: {}, JOB_CLASSES: {}}, lambda: machine, is_alone)
+        log = LogFacts({each: {} for each in CHECKED_TABLES}, lambda: machine, is_alone)
         machine.check_types(None, machine.active_schema, log)
+        machine.check_enums()
     except BadConfiguration as error:
         return cause_of(error)
     return ""

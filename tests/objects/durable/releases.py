@@ -6,6 +6,11 @@ import textwrap
 import pytest
 
 from raft.errors import BadConfiguration, CommandError
+from raft.internal_interfaces import JOB_ENUMS
+from raft.objects.durable.schema.evolution import ENUMS, recorded_in
+from raft.objects.durable.state.store import TYPES
+from raft.objects.durable.values import pack
+from raft.objects.table import MISSING
 from tests.objects.durable.bench import Bench
 from tests.objects.loading import load
 
@@ -66,6 +71,16 @@ class Release(Bench):
             self.do(code)
         assert self.state() == before
         return f"{caught.value.reason}: {caught.value.detail}"
+
+    def as_of_0_12(self):
+        """Remove the history of enums, which that release of txraft has not recorded."""
+        recorded = recorded_in(self.machine.store[TYPES].get(b""))
+        recorded.accepted.pop(ENUMS, None)
+        jobs = [
+            (JOB_ENUMS, key, None) for key, _ in self.machine.store[JOB_ENUMS].forwards(MISSING)
+        ]
+        self._put([(TYPES, b"", pack(recorded)), *jobs])
+        return self
 
     def then(self, source):
         return Release(source, self)

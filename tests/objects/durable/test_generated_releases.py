@@ -119,7 +119,7 @@ class Trial:
         field = self.rng.choice(tables)
         field.place, name = Place([Scalar("ZoneInfo")]), field.name
         program.migrations.append(
-            f"self.{name}.update((key, BERLIN) for key, _ in self.former({name!r}, typed=True))"
+            f"self.{name}.update((key, BERLIN) for key, _ in self.former({name!r}))"
         )
         self.release = self.release.then(program.source())
         self.release.migrate()

@@ -69,7 +69,8 @@ MERGE = """former = self.former('orders'); self.orders.clear()
 
 @pytest.fixture(scope="module")
 def first():
-    return Release(SHOP).do(FILL)
+    # Only data without a history of its enums lets a migration renumber `Rank`.
+    return Release(SHOP).do(FILL).as_of_0_12()
 
 
 def second(first, edits, body):
@@ -258,7 +259,7 @@ def test_a_former_key_is_stored_by_the_names_of_its_fields():
 
 
 def test_the_arguments_of_a_timer_have_their_former_types():
-    first = Release(SHOP).do(RING)
+    first = Release(SHOP).do(RING).as_of_0_12()
     edits = *RENUMBERED, "amount: Decimal", "amount: int"
     changes = "lambda it: {'amount': int(it['amount'] * 2) + it['id'].int}"
     release = second(first, edits, f"convert_timers(self.ring, {changes})")

@@ -625,9 +625,7 @@ def test_a_change_of_a_helper_that_may_be_innocent_is_only_logged(cause, caplog,
 def test_a_former_key_is_a_member():
     source = (STATES % "Enum").replace("[int, Order]", "[tuple[State, int], int]")
     first = Release(source).do("self.orders.update({(it, 1): 0 for it in State})")
-    body = (
-        "for at, _ in self.former('orders', typed=True): self.orders[at] = +(at[0] == State.PAID)"
-    )
+    body = "for at, _ in self.former('orders'): self.orders[at] = +(at[0] == State.PAID)"
     (second := first.then(migrating(source, body))).migrate()
     assert second.see("list(self.orders.values())") == [0, 0, 1]
 

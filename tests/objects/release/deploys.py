@@ -64,6 +64,20 @@ class Deploy:
                 return error
         return None
 
+    def failure_with_pause(self):
+        """Return the first failure of a deploy that begins with the plan's pause, or None."""
+        with self.started():
+            try:
+                self.running["callers"] = []
+                self.traffic()
+                self.move([it for it in self.report.order if it != "callers"], self.old, self.new)
+                self.running["callers"], self.is_free = [self.new], True
+                self.traffic()
+                self.traffic()
+            except FAILURES as error:
+                return error
+        return None
+
     def move(self, order, source, target):
         for party in order:
             if party == "nodes":

@@ -36,18 +36,20 @@ def check(raft):
 def test_a_break_exits_with_1_until_each_one_is_accepted(check):
     code, out, _ = check(module := shop(*RENAMED), "--accept", "visit.day")
     assert code == 1
-    assert "BREAKS: The argument when of visit() is new." in out
-    assert "If that does not concern you, add --accept visit.when" in out
+    assert "Needs a pause: The argument when of visit() is new." in out
+    assert "If you follow the plan, add --accept visit.when" in out
+    assert "Verdict: safe, if you follow the plan, which stops callers" in out
     code, out, _ = check(module, "--accept=visit.day", "--accept=visit.when", "--accept=x")
     assert code == 0
     assert "x breaks nothing; remove --accept x" in out
-    assert "Plan:\n1. Deploy the nodes" in out
+    assert "Plan:\n1. Stop the callers and workers that use visit()." in out
 
 
 def test_json_has_the_changes_and_the_plan(check):
     code, out, _ = check(shop(*method("@query", "def total(self) -> int: ...")), "--json")
     found = json.loads(out)
     assert (code, found["ok"], found["rollback"]) == (0, True, "possible")
+    assert found["verdict"] == "safe"
     assert found["order"] == ["nodes", "workers", "callers"]
     assert [(each["name"], each["verdict"]) for each in found["changes"]] == [("total", "safe")]
 
@@ -57,6 +59,7 @@ def test_a_class_that_no_node_would_start_exits_with_1(check):
     assert code == 1
     assert "A node would refuse" in out
     assert "give it a default" in out
+    assert "Verdict: not safe" in out
     assert check(shop(*keywords("version=0")), "--json")[0] == 1
 
 

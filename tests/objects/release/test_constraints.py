@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from raft.objects.durable.values.constraints import stricter
 from raft.objects.release.changes import Changes
 from raft.objects.release.conditions import UNKNOWN_CONSTRAINTS
-from raft.objects.release.constraints import stricter
 from raft.objects.release.description import read
 from raft.objects.release.plan import report_on
 from tests.objects.loading import load

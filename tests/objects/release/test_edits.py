@@ -65,7 +65,7 @@ ROWS = {
         ),
     ],
     "Delete a command, query or argument": [
-        case("callers", "older callers fail in count()", *NO_COUNT),
+        case("callers", "older callers can fail in count()", *NO_COUNT),
         case(
             "", "cannot go first, because they need the new nodes for total.", *NO_COUNT, *NEW_QUERY
         ),
@@ -78,7 +78,7 @@ ROWS = {
     ],
     "Add a required argument, rename an argument, or change the type of an argument or result": [
         case("", "give it a default", "day: date)", "day: date, by: int)", "1, 2))", "1, 2), 2)"),
-        case("", "older callers fail in visit()", "day: date", "when: date"),
+        case("", "older callers can fail in visit()", "day: date", "when: date"),
         case("", "was date, and is int", "day: date", "day: int", "date(2030, 1, 2)", "5"),
         case(
             *("", "The result of visit() was int, and is str"),
@@ -171,7 +171,7 @@ ROWS = {
     "Add a field to a job's class": [
         case("workers", "Mail.copies is new", "to: str\n", "to: str\n    copies: int = 1\n"),
         case(
-            *("", "New workers cannot read the jobs"),
+            *("", "New workers can fail at the jobs"),
             *("to: str\n", "to: str\n    copies: int\n", 'to="ada"', 'to="ada", copies=1'),
         ),
     ],
@@ -293,7 +293,7 @@ ROWS = {
         ),
         case(
             "",
-            "Order.note is replaced by migration 2. From the switch on, older callers fail in "
+            "Order.note is replaced by migration 2. On the new nodes, older callers can fail in "
             "find() and place(). To avoid that, first deploy a release that has both fields.",
             *('note: str = ""', "notes: tuple[str, ...] = ()", 'note="n"', 'notes=("n",)'),
             *migration("convert_rows(self.orders, lambda it: {'notes': (it['note'],)})"),
@@ -328,7 +328,7 @@ OTHERS = [
     ),
     case("callers", "is now required", "least: int = 0", "least: int"),
     case(
-        *("callers", "older callers fail in place()", *NO_NOTE),
+        *("callers", "older callers can fail in place()", *NO_NOTE),
         *keywords("retired=['Order.note']"),
         *migration("pass"),
     ),
@@ -450,6 +450,26 @@ def test_the_report_names_the_edit_and_who_goes_first(case):
 )
 def test_a_cluster_agrees_with_the_verdict(case):
     assert outcome(*releases(case), lambda: use) == ("clean" if case.first else "true 1")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "case",
+    [
+        it if it in IN_CI else pytest.param(it, marks=pytest.mark.deep)
+        for it in CASES
+        if not it.first
+    ],
+    ids=name_of,
+)
+def test_nothing_fails_in_a_plan_with_a_pause(case):
+    old, new = releases(case)
+    report = checked(old, new)
+    assert (report.ok, report.verdict == "safe") == (False, False)
+    # The shop always has a pending timer.
+    if report.verdict == "safe-with-pause" and "calls remind()" not in str(report.conditions):
+        assert report.plan[0].startswith("Stop the callers")
+        assert Deploy(old, new, use, report).failure_with_pause() is None
 
 
 @pytest.mark.slow

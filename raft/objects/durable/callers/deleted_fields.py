@@ -184,14 +184,7 @@ def _is_listed(argument: Argument, entry: str) -> bool:
 def _given(argument: Argument, name: str) -> bytes:
     if name not in argument.plain:
         return argument.gap.only_caller[name]
-    return pack(_as_stored(argument.plain[name]))
-
-
-def _as_stored(plain: Any) -> Any:
-    if type(plain) is not dict:
-        return [*map(_as_stored, plain)] if type(plain) is list else plain
-    keys = marks.DEFAULTS, marks.CARRIED, marks.CONVERTED
-    return {at: _as_stored(each) for at, each in plain.items() if at not in keys}
+    return pack(marks.as_stored(argument.plain[name]))
 
 
 def _is_copy(stored: Stored, argument: Argument) -> bool:
@@ -220,7 +213,10 @@ class Answer(UnknownFields):
         refusal: why the caller must not get the result, or an empty string.
         hidden: the defaults that the caller does not get for the fields that it lacks. It would
             send them back, and so undo a migration that has filled such a field in between.
+        sends_newer_fields: see `OtherCall`.
     """
+
+    sends_newer_fields = False
 
     def __init__(
         self, gaps: Mapping[Record, Gap], accesses: Accesses, sources: Mapping[int, Source]
@@ -242,6 +238,8 @@ class Answer(UnknownFields):
             if name in plain and pack(plain[name]) == self.hidden[converter][name]:
                 del plain[name]
         source = self._sources.get(id(record))
+        if self.sends_newer_fields and source is not None:
+            plain |= {at: each for at, each in source[1].items() if at in source[0].newer}
         for name, default in (
             self._gaps[converter].only_caller.items() if converter in self._gaps else ()
         ):
@@ -264,4 +262,4 @@ class Answer(UnknownFields):
                     # The result is an argument, which knows no more than it did.
                     plain[marks.READ + name] = source[1][marks.READ + name]
                 if content and (name in source[1] or content != default):
-                    plain[name] = _as_stored(unpack(content))
+                    plain[name] = marks.as_stored(unpack(content))

@@ -10,8 +10,9 @@ from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.rows.unit import Unit
 from raft.objects.durable.schema.evolution import recorded_in
 from raft.objects.durable.schema.plain_json import json_of
+from raft.objects.durable.schema.plain_rows import Rewrite, with_defaults
 from raft.objects.durable.state.store import FIELDS, TYPES, Store, Write
-from raft.objects.durable.values import keys, unpack
+from raft.objects.durable.values import keys, pack, unpack
 from raft.objects.durable.values.converters import Converter
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unions import Union
@@ -36,6 +37,7 @@ class Effects:
     def changed_fields(self, writes: list[Write]) -> list[ChangedField]:
         """Count the rows that `writes` change under their keys, by the innermost field."""
         counts = Counter[str]()
+        read_old, read_new = _readers(self._before), _readers(self._unit.store)
         for (table, key), row in {(at, key): it for at, key, it in writes}.items():
             self._unit.progress += 1
             field = self._fields.get((table, key if table == FIELDS else b""))
@@ -45,7 +47,9 @@ class Effects:
             if before is MISSING:
                 self._choose(f"New in {field.name}", field, key)
                 continue
-            for path in _changed_paths(field.converter, field.name, unpack(before), unpack(row)):
+            old = read_old[field.stored_name](unpack(before))
+            new = read_new[field.stored_name](unpack(row))
+            for path in _changed_paths(field.converter, field.name, old, new):
                 counts[path] += 1
                 if counts[path] <= SAMPLES:
                     self._choose(f"Changes of {path}", field, key)
@@ -75,8 +79,16 @@ class Effects:
         return found
 
 
+def _readers(store: Store) -> dict[str, Rewrite]:
+    """Return for each field a function that gives its rows with the defaults that they lack."""
+    specs = ((at, it.spec) for at, it in recorded_in(store[TYPES].get(b"")).fields.items())
+    return {at: with_defaults(it.items[1] if it.kind == "table" else it) for at, it in specs}
+
+
 def _changed_paths(converter: Converter, path: str, old: Any, new: Any) -> set[str]:
     """Return where two plain values at `path` differ, such as "orders.lines.price"."""
+    if type(old) is type(new) and old == new:
+        return set()
     if (
         isinstance(converter, Union)
         and len(own := [it for it in converter.items if it.kind != "None"]) == 1
@@ -85,7 +97,9 @@ def _changed_paths(converter: Converter, path: str, old: Any, new: Any) -> set[s
     found: set[str] = set()
     if type(old) is type(new) is dict and isinstance(converter, Record):
         for name, at, inner, _ in converter.slots:
-            if old.get(at) != new.get(at):
+            # A field that is new in this release changes no row by having its default.
+            is_default = at not in old and pack(new.get(at)) == converter.first_defaults.get(at)
+            if old.get(at) != new.get(at) and not is_default:
                 found |= _changed_paths(inner, f"{path}.{name}", old.get(at), new.get(at))
     elif type(old) is type(new) is list and converter.kind == "list" and len(old) == len(new):
         for before, after in zip(old, new, strict=True):

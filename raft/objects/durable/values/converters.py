@@ -78,6 +78,7 @@ class Loading:
         keeps_given: whether validators only check, because the value may have passed them before.
         checks_constraints: whether pydantic's constraints outside of models apply.
         carries: whether records remember their unknown fields, to send them back as arguments.
+        keeps_carried: whether the records of an input keep the unknown fields that they carry.
         has_inline_extras: whether the unknown keys of a model are its extra fields.
         deleted: the fields, as "Class.field", that an older caller may still give.
         replaced: those that it must not give, because a migration has moved their values.
@@ -95,6 +96,7 @@ class Loading:
         "is_json",
         "is_lenient",
         "job_names",
+        "keeps_carried",
         "keeps_given",
         "received",
         "refuses_ambiguity",
@@ -109,7 +111,7 @@ class Loading:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
         self.unknown: FieldKeeper | None = None
         self.retired: Collection[str] | None = None
-        self.refuses_ambiguity = self.keeps_given = self.carries = False
+        self.refuses_ambiguity = self.keeps_given = self.carries = self.keeps_carried = False
         self.job_names: JobNames | None = None
         self.checks_constraints = checks_limits and is_input
         self.has_inline_extras = is_json

@@ -274,6 +274,8 @@ class Record(Converter):
             if CARRIED in plain and how.retired is not None:
                 # A command has given this timer a record with the fields of a newer release.
                 self._carry_unknown(made, plain)
+            elif CARRIED in plain and how.keeps_carried:
+                self._carry_returned(made, plain)
             return made
         made = self.rebuilt(values, plain, how)
         if how.carries and (count or len(plain) < len(self.slots)):
@@ -327,6 +329,12 @@ class Record(Converter):
         if fields:
             unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
             self._carry(made, Carried(fields, unset))
+
+    def _carry_returned(self, made: object, plain: dict[str, Any]) -> None:
+        """Let an argument keep the unknown fields that its caller has received with it."""
+        if names := [at for at in marks.names_in(plain, CARRIED) if at not in self._stored_names]:
+            unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in names]
+            self._carry(made, Carried({at: marks.as_stored(plain[at]) for at in names}, unset))
 
     def carry_newer(self, record: object, plain: dict[str, Any]) -> None:
         """Let a record that a command has read from `plain` carry the fields of newer releases."""

@@ -2,10 +2,11 @@
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
 that it replaces under the same key of a table. A record within another record, also as the value of
-a dict, must equal its predecessor, or the command fails. If a command replaces all items of a list,
-each gets those of an equal former one. If it has read records of a class with newer fields, that
-needs an equal list whose old items are stored nowhere else. Elsewhere, a copy cannot be told
-from a new record for certain. So a command fails if it stores a new record, and
+a dict, must equal its predecessor, or carry the same newer fields, which a proxy gets from a query
+and sends back. Otherwise the command fails. If a command replaces all items of a list, each gets
+those of an equal former one. If it has read records of a class with newer fields, that needs an
+equal list whose old items are stored nowhere else. Elsewhere, a copy cannot be told from a new
+record for certain. So a command fails if it stores a new record, and
 
 - drops a record of that class that has a value in a newer release's field, unless the new one is a
   list's item and the item that had its position is still stored, or
@@ -173,7 +174,7 @@ class UnknownFields:
             if old:
                 plain |= _foreign_in(converter, old)
                 self._stored.add(id(old))
-                if _newer_in(converter, old):
+                if _newer_in(converter, old) and not _was_read_with(converter, record, old):
                     self._inherited.add(id(old))
             elif (carried := converter.carried_by(record)) is not None:
                 plain |= {at: each for at, each in carried.fields.items() if at in converter.newer}
@@ -317,6 +318,14 @@ def _newer_in(converter: Record, plain: dict[str, Any]) -> str:
     return next(
         (it for it in newer if not _is_default(plain[it], converter.foreign[it].default)), ""
     )
+
+
+def _was_read_with(converter: Record, record: object, old: dict[str, Any]) -> bool:
+    """Return whether a record carries the newer fields of `old`, as the newer release would."""
+    if (carried := converter.carried_by(record)) is None:
+        return False
+    own, stored = ({at: it.get(at) for at in converter.newer} for it in (carried.fields, old))
+    return bool(without_marks(own)[0] == without_marks(stored)[0])
 
 
 def _nested_maps(converter: Converter | None, plain: Any) -> Iterator[Any]:

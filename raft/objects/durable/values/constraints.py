@@ -6,8 +6,11 @@ code, and are not among them.
 
 from __future__ import annotations
 
+import math
 import operator
-from collections.abc import Iterable, Iterator, Mapping
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from decimal import Decimal, InvalidOperation
 from functools import lru_cache
 from typing import Any, Final, Literal, get_args, get_origin
@@ -43,6 +46,24 @@ _IMPLIED_BY: Final = {
     "multiple_of": {"multiple_of": lambda own, other: own % other == 0},
 }
 """For a constraint, those that can imply it, each with the test of its number against that one."""
+_TESTS: Final[dict[str, Callable[[Any, Any], object]]] = {
+    "gt": lambda value, bound: value > _like(value, bound),
+    "ge": lambda value, bound: value >= _like(value, bound),
+    "lt": lambda value, bound: value < _like(value, bound),
+    "le": lambda value, bound: value <= _like(value, bound),
+    # The libraries allow for the rounding of floats, each in its own way.
+    "multiple_of": lambda value, step: type(value) is float or not value % _like(value, step),
+    "min_length": lambda value, least: len(value) >= least,
+    "max_length": lambda value, most: len(value) <= most,
+    "pattern": lambda value, pattern: re.search(pattern, value),
+    "max_digits": lambda value, most: sum(_digits(value)) <= most,
+    "whole_digits": lambda value, most: _digits(value)[0] <= most,
+    "decimal_places": lambda value, most: _digits(value)[1] <= most,
+    "allow_inf_nan": lambda value, _: math.isfinite(value),
+    "tz": lambda value, is_aware: (value.tzinfo is not None) == is_aware,
+    "uuid_version": lambda value, version: value.version == version,
+}
+"""Whether a value fits each constraint."""
 
 
 @lru_cache(4096)
@@ -142,6 +163,48 @@ def _is_implied(key: str, value: object, given: Constraints) -> bool:
             # A bound that is not a number, such as a date, implies only itself.
             continue
     return False
+
+
+def broken_by(value: object, constraints: Constraints) -> Constraints:
+    """Return the constraints that a value certainly does not fit."""
+    found: Constraints = {}
+    for key, limit in constraints.items():
+        *path, name = key.split(".")
+        for each in _parts(value, path) if name in _TESTS else ():
+            # The constraint may be meant for another member of a union, or use a foreign syntax.
+            with suppress(ArithmeticError, AttributeError, TypeError, ValueError, re.error):
+                if not _TESTS[name](each, limit):
+                    found[key] = limit
+    return found
+
+
+def _parts(value: Any, path: list[str]) -> list[object]:
+    """Return the values within `value` to which the path of a constraint leads."""
+    if value is None or not path:
+        return [] if value is None else [value]
+    step, inner = path[0], list[object]()
+    if step == type(value).__name__:
+        inner = [value]
+    elif isinstance(value, Mapping):
+        inner = [*value] if step == "keys" else [*value.values()] if step == "values" else []
+    elif step == "items" and isinstance(value, Collection) and not isinstance(value, str | bytes):
+        inner = [*value]
+    elif step.isdigit() and isinstance(value, tuple):
+        inner = [*value[int(step) : int(step) + 1]]
+    return [part for each in inner for part in _parts(each, path[1:])]
+
+
+def _like(value: Any, bound: Any) -> Any:
+    """Return a bound, which may have been turned into text, in the type of `value`."""
+    if isinstance(value, Decimal):
+        return Decimal(str(bound))
+    return value.fromisoformat(bound) if isinstance(bound, str) else bound
+
+
+def _digits(value: Decimal) -> tuple[int, int]:
+    """Return the numbers of significant digits before and after the decimal point."""
+    whole, _, fraction = f"{value.copy_abs():f}".partition(".")
+    return len(whole.lstrip("0")), len(fraction.rstrip("0"))
 
 
 def written(constraints: Constraints) -> str:

@@ -1,0 +1,72 @@
+"""The history of enums in a backup protects its jobs, and a backup without a history opens.
+
+`make` has written `enums-1.backup`, and with txraft 0.12 `enums-0.backup`. Never write them again.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from raft.errors import BadConfiguration, RaftError
+from raft.testing import InProcessCluster
+from tests.objects.loading import load
+
+SOURCE = """
+class Rank(enum.IntEnum): LOW = 1; HIGH = 2
+class Tone(enum.IntEnum): SOFT = 1; LOUD = 2
+class Order(enum.IntEnum): UP = 1; DOWN = 2
+@frozen
+class Page:
+    rank: Rank
+    tone: Tone
+class App(Durable):
+    ranks: Table[int, Rank]
+    @command
+    def fill(self) -> None:
+        self.ranks[1] = Rank.HIGH
+        self.enqueue("pages", Page(Rank.HIGH, Tone.LOUD))
+    @query
+    def names(self, order: Order) -> list[str]:
+        return [each.name for each in self.ranks.values()]
+"""
+MIGRATION = """
+    @migration(2)
+    def convert(self) -> None:
+        convert_rows(self.ranks, lambda rank: Rank[rank.name])
+"""
+
+
+def make(path):
+    with InProcessCluster(load(SOURCE).App, nodes=1) as cluster:
+        cluster.run(cluster.client().write(["fill"]))
+        cluster.run(cluster.client().backup(path))
+
+
+def restore(cluster, number):
+    cluster.run(cluster.client().restore(str(Path(__file__).with_name(f"enums-{number}.backup"))))
+    cluster.advance(1)
+
+
+def migrating(old, new):
+    source = SOURCE.replace(old, new).replace("(Durable)", "(Durable, version=2)")
+    return load(source + MIGRATION).App
+
+
+@pytest.mark.parametrize(
+    ("number", "old", "new"),
+    [(1, "LOUD = 2", "MID = 2; LOUD = 3"), (0, "HIGH = 2", "MID = 2; HIGH = 3")],
+)
+def test_a_backup_whose_job_would_be_misread_is_refused(number, old, new):
+    refused = pytest.raises(RaftError, match="MID has the value 2")
+    with InProcessCluster(migrating(old, new), nodes=1) as cluster, refused:
+        restore(cluster, number)
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_a_backup_opens_and_has_a_history_afterwards(number):
+    with InProcessCluster(load(SOURCE).App, nodes=1) as cluster:
+        restore(cluster, number)
+        assert cluster.run(cluster.client().read(["names", {"order": 1}])) == ["HIGH"]
+        for edit in ("SOFT = 1; LOUD = 2", "SOFT = 2; LOUD = 1"), ("DOWN = 2", "ANY = 2"):
+            with pytest.raises(BadConfiguration, match="explicit values"):
+                cluster.deploy(migrating(*edit))
