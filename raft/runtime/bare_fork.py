@@ -8,7 +8,7 @@ The C library's `_Fork` does neither, but leaves the child with a GIL for which 
 longer exist. If one of them has asked for the GIL, the child hangs at its next bytecode. Only
 `PyOS_AfterFork_Child` makes a new GIL, and that function runs the finalizers. So the child first
 gives up its descriptors, its shared memory and the system calls that act outside. All these steps
-are C calls that keep the GIL, and no bytecode runs between them.
+are C calls that keep the GIL. No bytecode runs between them, except as `_forget_gil_request` says.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from itertools import pairwise
 from operator import call
 from typing import Any, Final
 
-from raft.runtime.isolation import NOT_ISOLATED, Descriptors, memory_protection
+from raft.runtime.isolation import NOT_ISOLATED, Descriptors, end_with_parent, memory_protection
 from raft.runtime.seccomp import failing_filter
 
 NEWEST_PYTHON: Final = 3, 15
@@ -32,6 +32,8 @@ NEWEST_PYTHON: Final = 3, 15
 
 _CLOSE_RANGE: Final = ctypes.c_long(436)
 _LAST_DESCRIPTOR: Final = 2**31 - 1
+_EVAL_BREAKER_OFFSET: Final = 24
+"""In `PyThreadState`, `eval_breaker` follows three pointers. Its first byte has the requests."""
 
 
 def bare_fork_obstacle() -> str:
@@ -53,6 +55,8 @@ def bare_fork(kept: Descriptors) -> int:
     gaps = pairwise([-1, *sorted(kept), _LAST_DESCRIPTOR])
     steps: list[Callable[[], Any]] = [
         libc._Fork,
+        *_forget_gil_request(libc),
+        end_with_parent(),
         gc.disable,
         *(partial(libc.syscall, _CLOSE_RANGE, a + 1, b - 1, 0) for a, b in gaps if b - a > 1),
         *memory_protection(),
@@ -72,3 +76,16 @@ def bare_fork(kept: Descriptors) -> int:
     if result < 0:
         raise OSError(number := ctypes.get_errno(), os.strerror(number))
     return result
+
+
+def _forget_gil_request(libc: ctypes.PyDLL) -> list[Callable[[], None]]:
+    """Return the step after which the child can run bytecode, although its GIL is not new yet.
+
+    From CPython 3.14 on, each call through ctypes runs the application's audit hooks. An assignment
+    to memory is not such a call.
+    """
+    if sys.version_info < (3, 14):
+        return []
+    libc.PyThreadState_Get.restype = ctypes.c_void_p  # type: ignore[unreachable]
+    requests = ctypes.c_uint8.from_address(libc.PyThreadState_Get() + _EVAL_BREAKER_OFFSET)
+    return [partial(setattr, requests, "value", 0)]

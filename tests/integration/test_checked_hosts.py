@@ -68,6 +68,35 @@ def host(reactor):
     return lambda: task.deferLater(reactor, 0, lambda: "ok")
 """
 
+COLLECTOR = """
+import http.server, os, threading, time
+os.environ["no_proxy"] = "*"
+class Collector(http.server.BaseHTTPRequestHandler):
+    count, log_message = 0, lambda *_: None
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        Collector.count += 1
+        self.send_response(200)
+        self.end_headers()
+mock = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Collector)
+collector = f"127.0.0.1:{mock.server_port}"
+threading.Thread(target=mock.serve_forever, daemon=True).start()
+def exporting(emit):
+    restore = Forgets.restore
+    def slowly(self, chunks):
+        emit()
+        time.sleep(0.3)
+        restore(self, chunks)
+    Forgets.restore = slowly
+    async def request():
+        before = Collector.count
+        emit()
+        while Collector.count == before:
+            await threads.deferToThread(time.sleep, 0.02)
+        return "ok"
+    return request
+"""
+
 HOSTS = {
     "an Agent": """
 from twisted.web import client, server, static
@@ -116,6 +145,29 @@ def host(reactor):
         return b"orders_total 1.0" in await threads.deferToThread(fetch, port) and "ok"
     return request
 """,
+    "opentelemetry": COLLECTOR
+    + """
+from opentelemetry.exporter.otlp.proto.http.metric_exporter import OTLPMetricExporter
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.metrics import MeterProvider, export as metrics
+from opentelemetry.sdk.trace import TracerProvider, export as traces
+def host(reactor):
+    reader = metrics.PeriodicExportingMetricReader(OTLPMetricExporter(f"http://{collector}/"), 20)
+    counter = MeterProvider([reader]).get_meter("shop").create_counter("orders")
+    tracing, exporter = TracerProvider(), OTLPSpanExporter(f"http://{collector}/")
+    tracing.add_span_processor(traces.BatchSpanProcessor(exporter, schedule_delay_millis=20))
+    def emit():
+        counter.add(1)
+        tracing.get_tracer("shop").start_span("work").end()
+    return exporting(emit)
+""",
+    "sentry_sdk": COLLECTOR
+    + """
+import sentry_sdk
+def host(reactor):
+    sentry_sdk.init(f"http://key@{collector}/1", traces_sample_rate=1.0)
+    return exporting(lambda: sentry_sdk.capture_message("work"))
+""",
     "fastapi": """
 import fastapi, socket, uvicorn
 async def host():
@@ -144,8 +196,8 @@ def facts_of(directory, host, first=""):
 def test_a_forgotten_attribute_is_found_beside_real_threads(tmp_path, host):
     if lacking := bare_fork_obstacle():
         pytest.skip(f"needs {lacking}")
-    if host == "fastapi":
-        pytest.importorskip("fastapi")
+    if host in ("fastapi", "opentelemetry", "sentry_sdk"):
+        pytest.importorskip(host.replace("opentelemetry", "opentelemetry.exporter.otlp"))
     assert facts_of(tmp_path, HOSTS[host]) == (True, "", ["ok", "ok"], True)
 
 

@@ -6,10 +6,12 @@ import os
 import signal
 import socket
 import sqlite3
+import subprocess
 import sys
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
 from functools import partial
 from operator import call
@@ -222,3 +224,81 @@ def test_a_process_with_gevent_does_not_fork(monkeypatch):
     patched = SimpleNamespace(is_anything_patched=lambda: True)
     monkeypatch.setitem(sys.modules, "gevent.monkey", patched)
     assert "gevent" in fork_obstacle()
+
+
+def test_a_thread_that_reaches_outside_only_stops_itself(monkeypatch):
+    def beside_an_exporter():
+        threading.Thread(target=socket.socket, daemon=True).start()
+        with ThreadPoolExecutor() as pool:
+            pool.submit(time.sleep, 0.1).result()
+
+    assert in_child(beside_an_exporter) == b"done"
+    monkeypatch.setattr(forked, "IDLE_SECONDS", 0.1)
+    with pytest.raises(TemporaryFailure, match="has waited"):
+        in_child(lambda: ThreadPoolExecutor().submit(socket.socket).result())
+
+
+HOST = """
+import ctypes, os, struct, sys, threading, time
+from raft.runtime import forked, seccomp
+forked.other_thread = lambda: sys.argv[1]
+
+def killing(number):
+    load, kill = (0x20, 0, 0, 0), (0x06, 0, 0, 0x80000000)
+    assert not any(step() for step in seccomp._installation([load, (0x15, 0, 1, number), kill]))
+
+def result():
+    try:
+        return next(forked.Child(lambda _: [b"done"], 1 << 30, 20)).decode()
+    except forked.ChildFailed as error:
+        return str(error)
+"""
+
+
+def in_host(request, code):
+    words = [sys.executable, "-c", HOST + code, request.node.callspec.params["other_thread"]]
+    return subprocess.run(words, capture_output=True, text=True, timeout=60, check=False).stdout
+
+
+@pytest.mark.parametrize(
+    ("numbers", "text"),
+    [((141, 140), "done"), ((38, 103), "SystemCallFilter")],
+    ids=["nice", "timer"],
+)
+def test_a_hardened_unit_lets_it_run_or_is_named(request, numbers, text):
+    number = numbers[os.uname().machine == "aarch64"]
+    assert text in in_host(request, f"killing({number}); print(result())")
+
+
+def test_a_child_that_hangs_before_its_isolation_ends_with_its_parent(request):
+    code = """
+forked.isolate = lambda *_: time.sleep(30)
+print(forked.Child(list, 1 << 30, 20)._pid, flush=True)
+time.sleep(0.3)
+os._exit(0)
+"""
+    began, pid = time.monotonic(), int(in_host(request, code))
+    while time.monotonic() - began < 20:
+        with suppress(OSError), open(f"/proc/{pid}/stat") as file:
+            if ") Z " not in file.read():
+                continue
+        return
+    pytest.fail("the child is still running")
+
+
+@beside_a_thread
+def test_an_audit_hook_of_the_host_does_not_hang_the_child(request):
+    """From CPython 3.14 on, such a hook runs between the steps of a bare fork."""
+    code = """
+def compute():
+    while True:
+        sum(range(100))
+
+sys.addaudithook(lambda event, arguments: None)
+# The thread asks for the GIL while the kernel copies the page tables of this heap.
+heap = bytes(range(256)) * (1 << 20)
+sys.setswitchinterval(0.0002)
+threading.Thread(target=compute, daemon=True).start()
+print({result() for _ in range(5)})
+"""
+    assert in_host(request, code) == "{'done'}\n"
