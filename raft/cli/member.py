@@ -31,8 +31,9 @@ from raft.cli.json_output import print_result, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
 from raft.cli.waiting import waiting
-from raft.config import NodeConfig, read_config
+from raft.config import NodeConfig
 from raft.config.addresses import refuse_everywhere
+from raft.config.parsing import read_tables
 from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
@@ -537,7 +538,7 @@ def join(
     """
     if learner and old:
         raise click.UsageError("give --learner or --replace, not both")
-    node = read_config(path)
+    node = read_tables(path)
     newcomer = newcomer_of(node)
     cluster = cluster_to_join(cluster, node)
     if old:

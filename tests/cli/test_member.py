@@ -165,6 +165,14 @@ def test_join_takes_id_and_addresses_from_the_file(
     assert capsys.readouterr().out == f"d is {role} of the cluster.\n"
 
 
+def test_join_does_not_import_the_state_machine(asked: Asked, file: Path) -> None:
+    text = re.sub(r"(?m)^machine *=.*\n", "", file.read_text())
+    file.write_text(text.replace("[node]\n", '[node]\nmachine = "not_installed:App"\n'))
+    assert "not_installed" in file.read_text()
+    assert main.run(("join", "--config", str(file), "--to", "127.0.0.1:8001")) == 0
+    assert len(asked.calls) == 1
+
+
 def test_join_waits_as_long_as_it_is_told_and_trusts_the_network_that_its_node_does(
     asked: Asked, file: Path
 ) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import make_dataclass
+from ipaddress import IPv4Address
 from typing import Any
 
 import msgspec
@@ -12,7 +14,7 @@ from raft.errors import CommandError, CommandFailed, NotFound, ResultDropped, St
 from raft.node.requests.answers import error_of, pack_outcomes
 from raft.replica import Replica, Result
 from raft.replica.error_facts import digest_text, encoded_error
-from raft.testing import SimCluster
+from raft.testing import InProcessCluster, SimCluster
 from raft.transport.arguments import unpack_results
 from tests.replica import odd_outcomes as odd
 from tests.replica.odd_outcomes import CODEC, ERRORS, RESULTS, Hooked, Odd, log_of, subclass
@@ -41,6 +43,16 @@ def test_a_result_that_cannot_be_encoded_is_dropped_and_not_refused(name: str) -
         *[ResultDropped] * 3,
         CommandFailed,
     ]
+
+
+def test_the_caller_learns_which_field_cannot_be_encoded_but_no_key() -> None:
+    lease = make_dataclass("Lease", ["device", "address"])("laptop", IPv4Address(1))
+    machine = type("Leases", (Odd,), dict.fromkeys(["apply", "query"], lambda *_: {"key": [lease]}))
+    with InProcessCluster(machine, 1) as cluster:
+        for call in cluster.client().write, cluster.client().read:
+            with pytest.raises((ResultDropped, CommandFailed)) as caught:
+                cluster.run(call(1))
+            assert "result[...][...].address has the type IPv4Address" in str(caught.value)
 
 
 def test_digest_and_session_sizes_are_those_of_earlier_releases() -> None:

@@ -22,19 +22,22 @@ def describe_call(call: Facts) -> str:
 
 
 SLOW_CALL: Final = declare("slow-call", "warning", 510, "The state machine of {id} is slow")
+_OF_SLOW_CALLS: Final = "If this recurs, divide the work into smaller commands or queries."
+_OF_SLOW_METHODS: Final = {
+    "restore": "If this recurs, let a hand-written class restore in steps: IGradualStateMachine.",
+    "snapshot": "If this recurs, let a hand-written class produce its chunks gradually.",
+}
 
 
 @check_running
 def _slow_call(_: Status, member: MemberStatus) -> Iterator[Problem]:
     id = member.id
     if (call := member.slow_call) and call["seconds"] >= SLOW_CALL_SECONDS:
-        yield SLOW_CALL.at(
-            id,
-            f"{describe_call(call)}. The node answers no request during such a call.",
-            (f"The log of {id} names its line; correct the code there.", "")
-            if call.get("was_interrupted")
-            else ("If this recurs, divide the work into smaller commands or queries.", ""),
-        )
+        remedy = _OF_SLOW_METHODS.get(call["method"], _OF_SLOW_CALLS)
+        if call.get("was_interrupted"):
+            remedy = f"The log of {id} names its line; correct the code there."
+        effect = f"{describe_call(call)}. The node answers no request during such a call."
+        yield SLOW_CALL.at(id, effect, (remedy, ""))
 
 
 PAUSED_CALLS: Final = declare(

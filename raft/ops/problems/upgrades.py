@@ -55,8 +55,8 @@ def _releases(status: Status) -> Iterator[Problem]:
         for id in (id for id in releases if releases[id] != usual):
             yield OTHER_RELEASE.at(
                 id,
-                f"The source of its state machine differs from that on {others}. Calls and "
-                "schedules that the leader's release lacks do not work.",
+                f"The source of its state machine differs from that on {others}. What only "
+                "one of the two releases can do may fail.",
                 (
                     "Finish the deploy, or install the present release on the host that missed it.",
                     "",

@@ -172,6 +172,19 @@ async def test_a_slow_call_is_named_by_log_status_metrics_and_page(
     await until(lambda: node.status()["members"][0]["slow_call"] is None)
 
 
+async def test_the_slow_restore_of_a_backup_is_not_called_an_apply(
+    nodes: SecuredNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = await alone(nodes, options=Options(election_timeout_seconds=0.4))
+    await node.backup(path := str(tmp_path / "backup"))
+    taking = node.replica.transfer.taking_backup
+    monkeypatch.setattr(
+        type(node.replica.transfer), "taking_backup", lambda _, *it: time.sleep(0.25) or taking(*it)
+    )
+    await node.restore(path, replace=True)
+    assert node.status()["slow_call"]["method"] == "restore"
+
+
 async def test_a_call_past_the_bound_is_logged_before_it_returns(
     nodes: SecuredNodes, logged_texts: list[str], logged_errors: Any
 ) -> None:
