@@ -241,6 +241,11 @@ class RecordingComparison:
         # With equal snapshots, a column that differs is an index or a cache.
         if recorded.state != state:
             self._states.compare_columns(index, recorded.columns, read)
+        if recorded.state != state and recorded.earlier_columns:
+            self._report.note(
+                "The fields of the state are not compared, because txraft 0.12 has made the "
+                "recording. Record the previous release of your code again with this txraft."
+            )
 
     def _has_other_form(self, recorded: State, state: StateHash) -> bool:
         """Return whether the starting state's snapshot has other bytes than in the recording.

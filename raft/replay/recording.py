@@ -9,7 +9,9 @@ Each line is one JSON object, and its `type` says which:
     entry      one for each entry, without gaps. index; term; checksum: the one in its record;
                error: the code, if it was refused; result: the result, or the error's facts
     state      the state after the entry `index`: `state` has `method` and `parts`. The last one of
-               a hand-written state machine also has `columns`; see `raft/replica/check/columns.py`
+               a hand-written state machine also has `columns_2`, which `Columns` in
+               `raft/replica/check/columns.py` describes. The checksums in the `columns` of 0.12
+               cannot be compared with those
     end        the last line. sha256: of all lines before it, without their line ends
 
 `result` is left out if it is null. If JSON cannot hold it exactly, `packed` has its MessagePack in
@@ -107,7 +109,8 @@ class State(msgspec.Struct, tag="state", frozen=True, omit_defaults=True):
 
     index: _Number
     state: StateHash
-    columns: Columns | None = None
+    columns: Columns | None = msgspec.field(default=None, name="columns_2")
+    earlier_columns: Columns | None = msgspec.field(default=None, name="columns")
 
 
 class _End(msgspec.Struct, tag="end", frozen=True):

@@ -205,6 +205,8 @@ class _Run:
         for each in findings:
             self.report.add(Difference("state", "restore", index, None, parts=(each.attribute,)))
             self.report.note(f"Error: {each.text}")
+        if check.warning:
+            self.report.note(f"Warning: {check.warning}")
         self.report.is_restored_whole = not findings and index > self._source.snapshot_index
 
     def _try_switch(self, replica: ReplayingReplica) -> None:
@@ -386,7 +388,7 @@ class _Run:
     def _columns(self, replica: ReplayingReplica, keys: Collection[str]) -> Columns | None:
         if not (self._hashes_states and is_hand_written(replica)):
             return None
-        return columns_of(replica.machine, (), keys)
+        return columns_of(replica.machine, keys)
 
     def _own_columns(self, replica: ReplayingReplica) -> Columns | None:
         """Return the columns that commands have changed, for another release to compare with."""

@@ -8,14 +8,15 @@ from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 
+import msgspec
 import pytest
 
 from raft.replica.check.checksums import values_differ
 from raft.replica.check.columns import (
     columns_of,
     named,
+    only_saved,
     rewritten,
-    saved_columns_of,
     shrunk,
     vanished,
     words_of,
@@ -33,7 +34,7 @@ class Machine:
 
 
 def columns(**values):
-    return columns_of(Machine(**values), (), KEYS)
+    return msgspec.structs.replace(columns_of(Machine(**values), KEYS), blank=frozenset())
 
 
 def records(rows, /, **namespace):
@@ -108,13 +109,19 @@ def test_at_a_later_entry_commands_may_have_removed_rows_and_keys():
     assert vanished(before, columns(rows=users()), Counter(phone=1)) == ["self.rows[...]['phone']"]
 
 
+def test_a_blank_field_may_have_been_filled_since_it_was_counted():
+    before = columns_of(Machine(rows=users(phone=[None] * 3), tags=set(), limit=5), KEYS)
+    before, now = before.changed_from(before), columns(rows=users())
+    assert named(vanished(before, now, Counter())) == "self.rows[...]['phone'], self.tags"
+
+
 def test_only_the_attributes_that_a_snapshot_uses_have_data():
     class Saves(Machine):
         def snapshot(self):
             return [repr([(each, self.phones[each]) for each in self.rows]).encode()]
 
     machine = Saves(rows=["a"], phones={"a": "1"}, index={"1": "a"})
-    before = saved_columns_of(machine, (), KEYS)
+    before = only_saved(columns_of(machine, KEYS), machine)
     assert shrunk(before, columns(rows=["a"], phones={"a": "1"})) == []
     assert named(shrunk(before, columns(rows=["a"]))) == "self.phones"
 
@@ -147,7 +154,7 @@ SECRET = "token-" + str(0x1F)
 def test_only_the_code_names_a_column():
     assert {"currency", "transient_attributes"} <= (words := words_of(Machine())).keys()
     assert SECRET not in words
-    assert SECRET not in repr(columns_of(Machine(rows={SECRET: {SECRET: 1}}), (), words))
+    assert SECRET not in repr(columns_of(Machine(rows={SECRET: {SECRET: 1}}), words))
 
 
 @pytest.mark.parametrize(
@@ -221,7 +228,7 @@ def test_three_structures_may_be_rebuilt(before, after, saved, lost):
 
     original, empty = Saves(), Saves()
     vars(original).update(deepcopy(before))
-    verdict = Original(original, (), False).judge(empty, lambda: vars(empty).update(after))
+    verdict = Original(original, ()).judge(empty, lambda: vars(empty).update(after))
     assert verdict.lost == lost
 
 

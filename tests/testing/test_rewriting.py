@@ -122,10 +122,17 @@ def test_a_replay_names_the_column_also_after_a_change_of_the_format(tmp_path, r
 
 @pytest.mark.parametrize(("release", "code"), [("Both", 1), ("Compresses", 0)])
 def test_the_columns_of_a_stored_recording_are_read(tmp_path, release, code):
-    file = Path(__file__).parents[1] / "compat" / "recording-columns-1.jsonl"
+    file = Path(__file__).parents[1] / "compat" / "recording-columns-2.jsonl"
     data = write_directory(tmp_path / "data", encoded(range(5)))
     ran = typed("replay", data, "--machine", f"{__name__}:{release}", "--compare", file)
     assert (ran.code, "in self.orders[...]['total'] " in ran.out) == (code, bool(code))
+
+
+def test_the_columns_of_a_recording_of_0_12_are_not_compared_and_the_report_says_so(tmp_path):
+    file = Path(__file__).parents[1] / "compat" / "recording-columns-1.jsonl"
+    data = write_directory(tmp_path / "data", encoded(range(5)))
+    ran = typed("replay", data, "--machine", f"{__name__}:Compresses", "--compare", file)
+    assert (ran.code, "txraft 0.12 has made the recording" in ran.out) == (0, True)
 
 
 def test_a_timeout_explains_that_threads_need_the_real_reactor(cluster, monkeypatch):

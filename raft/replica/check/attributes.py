@@ -11,7 +11,7 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from itertools import islice
+from itertools import chain, islice, repeat
 from types import (
     BuiltinFunctionType,
     FunctionType,
@@ -28,6 +28,7 @@ from raft.errors import BadConfiguration
 from raft.replica.machine import is_built_in
 
 DECLARATION: Final = "transient_attributes"
+UNORDERED: Final = "unordered_attributes"
 ATOMS: Final = frozenset({type(None), bool, int, float, str, bytes})
 CONTAINERS: Final = (dict, list, set, deque, bytearray)
 
@@ -48,17 +49,18 @@ _SMALL: Final = 16
 _Result = TypeVar("_Result")
 
 
-def _by_class(function: Callable[[Any], _Result]) -> Callable[[Any], _Result]:
+def by_class(function: Callable[[Any], _Result]) -> Callable[[Any], _Result]:
+    """Cache the results of a function of a class."""
     return lru_cache(maxsize=1024)(function)
 
 
-@_by_class
+@by_class
 def is_overlaid(kind: Any) -> bool:
     """Return whether `kind` is the copy-on-write dict, which this layer cannot import."""
     return any(each.__module__ == "raft.machines.overlaid" for each in kind.__mro__)
 
 
-@_by_class
+@by_class
 def is_of_process(kind: Any) -> bool:
     """Return whether the objects of a class belong to a process, and not to a state."""
     if issubclass(kind, _CODE) or any(IService in _declared_by(it) for it in kind.__mro__):
@@ -74,7 +76,7 @@ def _declared_by(kind: type) -> Any:
     return getattr(vars(kind).get("__implemented__"), "__iro__", ())
 
 
-@_by_class
+@by_class
 def has_only_fields(kind: Any) -> bool:
     """Return whether all data of the objects of a class is in their attributes."""
     bases = kind.__mro__[:-1]
@@ -83,19 +85,28 @@ def has_only_fields(kind: Any) -> bool:
     return (is_python and has_fields) or is_model(kind)
 
 
+@by_class
+def is_record(kind: Any) -> bool:
+    """Return whether its attributes describe an object, and not its own way of being pickled."""
+    is_default = (kind.__reduce_ex__, kind.__reduce__) == (object.__reduce_ex__, object.__reduce__)
+    # The attributes of pandas have caches, and change with a round trip through pickle.
+    is_default &= not str(kind.__module__).startswith("pandas")
+    return (is_default and has_only_fields(kind)) or is_model(kind)
+
+
 def is_model(kind: Any) -> bool:
     """Return whether `kind` is a `msgspec.Struct` or a model of pydantic."""
     names = "__struct_fields__", "__pydantic_fields__"
     return any(name in vars(base) for base in kind.__mro__ for name in names)
 
 
-@_by_class
+@by_class
 def _slots(kind: Any) -> dict[str, Any]:
     members = (item for each in kind.__mro__ for item in vars(each).items())
     return {at: it for at, it in members if type(it) is MemberDescriptorType and at[:2] != "__"}
 
 
-@_by_class
+@by_class
 def _dict_reader(kind: Any) -> Any:
     """Return the built-in descriptor of `__dict__`. A proxy may define its own, which runs code."""
     found = (vars(base).get("__dict__") for base in kind.__mro__)
@@ -115,9 +126,9 @@ def own_fields(instance: Any) -> dict[str, Any]:
     return found
 
 
-@_by_class
+@by_class
 def _left_out_by(kind: Any) -> frozenset[str]:
-    names = {DECLARATION}
+    names = {DECLARATION, UNORDERED}
     for base in kind.__mro__:
         if type(declared := vars(base).get(DECLARATION, ())) is not MemberDescriptorType:
             names.update(_names_in(declared, base))
@@ -127,11 +138,11 @@ def _left_out_by(kind: Any) -> frozenset[str]:
     return frozenset(names)
 
 
-def _names_in(declared: Any, kind: type) -> Any:
+def _names_in(declared: Any, kind: type, declaration: str = DECLARATION) -> Any:
     is_collection = isinstance(declared, list | tuple | AbstractSet)
     if not is_collection or not all(isinstance(name, str) for name in declared):
         raise BadConfiguration(
-            f"{DECLARATION} of {kind.__qualname__} is {declared!r}; give a list of the names of "
+            f"{declaration} of {kind.__qualname__} is {declared!r}; give a list of the names of "
             'attributes, such as ["cache"]'
         )
     return declared
@@ -148,6 +159,36 @@ def fields(instance: object) -> dict[str, Any]:
     """Return an object's own attributes that may be state."""
     names = left_out(instance, own := own_fields(instance))
     return {at: it for at, it in own.items() if at not in names and at[:2] != "__"}
+
+
+def unordered(machine: object) -> frozenset[str]:
+    """Return the attributes in which, by declaration, the order of dicts does not matter."""
+    owners = [*map(vars, type(machine).__mro__), own_fields(machine)]
+    declared = (each[UNORDERED] for each in owners if UNORDERED in each)
+    lists = (each for each in declared if type(each) is not MemberDescriptorType)
+    return frozenset(name for each in lists for name in _names_in(each, type(machine), UNORDERED))
+
+
+class Unset:
+    """Stands for a field that one of several objects lacks."""
+
+
+def field_columns(records: list[Any]) -> dict[str, list[Any]]:
+    """Return the `fields` of some objects of one class, with a list of values for each name."""
+    kind: Any = type(records[0])
+    reader, slots, unset = _dict_reader(kind), _slots(kind), Unset()
+    dicts = list(map(reader.__get__, records)) if reader else []
+    names = dict.fromkeys(chain(slots, *dicts))
+    hidden, found = left_out(records[0], own_fields(records[0])), {}
+    for name in (it for it in names if it not in hidden and it[:2] != "__"):
+        if name not in slots:
+            found[name] = list(map(dict.get, dicts, repeat(name), repeat(unset)))
+            continue
+        try:
+            found[name] = list(map(slots[name].__get__, records))
+        except AttributeError:
+            found[name] = [own_fields(each).get(name, unset) for each in records]
+    return found
 
 
 def own_classes(machine: object) -> list[type]:
@@ -175,7 +216,17 @@ def container_size(value: object) -> int | None:
     return None if base is None else int(base.__len__(value))
 
 
-@_by_class
+def without_empty_items(value: Any) -> Any:
+    """Return a plain dict without its empty containers. Return any other value as it is."""
+    # The truth of an array cannot be asked.
+    with suppress(Exception):
+        if type(value) is not dict or all(value.values()):
+            return value
+    filled = {key: it for key, it in value.items() if container_size(it) != 0}
+    return filled if len(filled) < len(value) else value
+
+
+@by_class
 def _container_base(kind: Any) -> type | None:
     return next((base for base in CONTAINERS if issubclass(kind, base)), None)
 
@@ -242,7 +293,7 @@ def _mark(value: Any) -> object:
     return id(value), [it if type(it) in ATOMS else id(it) for it in inner]
 
 
-@_by_class
+@by_class
 def _is_helper(kind: Any) -> bool:
     # A snapshot changes the fields of an `Overlaid`.
     return has_only_fields(kind) and not is_of_process(kind) and not is_overlaid(kind)

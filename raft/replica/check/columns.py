@@ -1,48 +1,36 @@
 """Sums up a hand-written state machine's data by column, so that two releases can be compared.
 
-A *place* is a path into the state, such as `self.users[...].phone`, where `[...]` stands for all
-items of a container. A *column* is all that is in one place: its items, or its values of one type.
-The key of a dict names a place only if it is a word of the application's code, as in
-`self.users[...]['phone']`. So no name of a column has any data in it.
+A *column* is all that is in one place of the state: its items, or its values of one type. `survey`
+says what a place is, and reads the state.
 """
 
 from __future__ import annotations
 
 import re
 import sys
-from collections import Counter, defaultdict, deque
+from collections import Counter
 from collections.abc import Collection, Iterable
-from enum import Enum
 from types import CodeType, FunctionType
 from typing import Any, Final
 
 import msgspec
-from zlib_ng.zlib_ng import crc32
 
 from raft.replica.check.attributes import (
-    ATOMS,
     DECLARATION,
     attributes,
-    fields,
-    is_of_process,
-    is_overlaid,
     left_out,
     own_classes,
     own_fields,
 )
-from raft.replica.check.checksums import checksum, is_record
+from raft.replica.check.checksums import Surveys, surveys
 from raft.replica.check.rebuilt import is_saved
+from raft.replica.check.survey import ITEMS, Survey, has_columns
 
-ITEMS: Final = "[...]"
 MOST_NAMED: Final = 3
 
 _TYPE: Final = "|"
 """Separates the place from the type in the name of a column of values."""
 
-_DEEPEST: Final = 8
-"""Deeper containers count as one value. That bounds the number of columns, and ends any cycle."""
-
-_COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
 _WORD: Final = re.compile(r"[\w-]+")
 _FIELD: Final = re.compile(r"(.+)(?:\.(\w+)|\['([\w-]+)'\])")
 
@@ -72,12 +60,14 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
         keys: the keys of dicts that name a place.
         transient: the places that are not state, and the names that the state machine declares so.
         mentions: how often the code mentions each field; see `words_of`.
+        blank: the fields that have no data yet, although a later command may fill them.
     """
 
     by_name: dict[str, Column]
     keys: frozenset[str] = frozenset()
     transient: frozenset[str] = frozenset()
     mentions: dict[str, int] = {}
+    blank: frozenset[str] = frozenset()
 
     def changed_from(self, first: Columns) -> Columns:
         """Empty the columns that are the same in the `first` state, since they may be settings."""
@@ -88,7 +78,9 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
         """Add the `mentions`, and drop the checksums, which would reveal short values."""
         by_name = {at: Column(it.size, it.has_data) for at, it in self.by_name.items()}
         names = (it[2] or it[3] for it in filter(None, map(_FIELD.fullmatch, by_name)))
-        return Columns(by_name, self.keys, self.transient, {name: words[name] for name in names})
+        return msgspec.structs.replace(
+            self, by_name=by_name, mentions={at: words[at] for at in names}
+        )
 
     def _with(self, by_name: dict[str, Column]) -> Columns:
         return msgspec.structs.replace(self, by_name=by_name)
@@ -109,21 +101,59 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
         return {it[0]: it[2] or it[3] for it in found if it[1] == "self" or it[1] in other.by_name}
 
 
-def columns_of(machine: object, outside: Collection[str], keys: Collection[str]) -> Columns:
-    """Read the whole state, except for the attributes that change `outside` of commands."""
-    return _Walk(machine, outside, keys).columns()
+def columns_of(machine: object, keys: Collection[str]) -> Columns:
+    """Read the whole state, and return columns that another process can compare with its own."""
+    return columns_in(surveys(machine, (), frozenset(keys), is_portable=True), machine, ())
 
 
-def saved_columns_of(machine: object, outside: Collection[str], keys: Collection[str]) -> Columns:
-    """Like `columns_of`, but empty those that no snapshot has, such as those of an index.
+def columns_in(found: Surveys, machine: object, outside: Collection[str]) -> Columns:
+    """Return the columns that were `found`. The attributes in `outside` change without commands."""
+    transient = {f"self.{name}" for name in (*outside, *_not_stored(machine))}
+    transient.update(getattr(machine, DECLARATION, ()))
+    by_name: dict[str, Column] = {}
+    blank: set[str] = set()
+    for name, survey in found.items():
+        if survey.is_cyclic:
+            # The places within a cycle depend on where the walk enters it.
+            transient.add(f"self.{name}")
+            continue
+        by_name |= _columns(survey)
+        blank.update(at for at, it in survey.places.items() if it.is_blank and at in by_name)
+        for (place, _), record in survey.records.items():
+            transient.update(f"{place}.{each}" for each in _not_stored(record) if place in by_name)
+    # A flag in the body of the class is a setting, such as `compare_snapshots = False`.
+    own = own_fields(machine)
+    blank -= {
+        f"self.{at}" for at, it in attributes(machine).items() if it is False and at not in own
+    }
+    keys = frozenset(word for each in found.values() for word in each.used_words)
+    return Columns(by_name, keys, frozenset(transient), {}, frozenset(blank))
+
+
+def _columns(survey: Survey) -> dict[str, Column]:
+    counts = {at: it.types.total() for at, it in survey.places.items() if has_columns(at)}
+    found = dict.fromkeys(counts, _EMPTY)
+    for place, count in counts.items():
+        if place.endswith(ITEMS):
+            found[place] = Column(count, True, survey.places[place].keys % 2**63)
+        rows = counts.get(field[1], 0) if (field := _FIELD.fullmatch(place)) else count
+        for kind, values in survey.places[place].values.items():
+            is_default = not values.is_varied and (values.is_falsy or values.size == rows > 1)
+            # A value outside the rows is compared with the first state instead.
+            has_data = not is_default or (ITEMS not in place and " " not in place)
+            found[place + _TYPE + kind] = Column(values.size, has_data, values.checksum % 2**63)
+    return found
+
+
+def only_saved(found: Columns, machine: object) -> Columns:
+    """Empty the columns that no snapshot has, such as those of an index.
 
     This calls `snapshot` with a damaged state, so the state machine must serve no more.
     """
-    found = columns_of(machine, outside, keys)
     filled = (name for name in attributes(machine) if found._has(f"self.{name}", "size"))
     unsaved = [f"self.{name}" for name in filled if not is_saved(machine, name)]
     by_name = {at: _EMPTY if _is_below(at, unsaved) else it for at, it in found.by_name.items()}
-    return Columns(by_name, found.keys, found.transient.union(unsaved))
+    return msgspec.structs.replace(found, by_name=by_name, transient=found.transient.union(unsaved))
 
 
 def _is_below(name: str, places: Iterable[str]) -> bool:
@@ -147,7 +177,7 @@ def shrunk(before: Columns, now: Columns) -> list[str]:
 
 
 def vanished(before: Columns, now: Columns, words: Counter[str]) -> list[str]:
-    """Return the places with data that another release, with the `words`, does not have at all.
+    """Return the places that may have data, and that another release, with the `words`, lacks.
 
     The states may be those of different entries. If there is a new place with values, the data may
     have moved there, and the result is empty.
@@ -159,7 +189,8 @@ def vanished(before: Columns, now: Columns, words: Counter[str]) -> list[str]:
     return [
         place
         for place, name in before._fields_missing_in(now).items()
-        if before._has(place, "has_data") and not now._is_transient(place)
+        if before._has(place, "has_data") or place in before.blank
+        if not now._is_transient(place)
         # Code that mentions a field as often as before still has it, even if no row has it now.
         if place == f"self.{name}" or words[name] < max(1, before.mentions.get(name, 0))
     ]
@@ -214,117 +245,3 @@ def _not_stored(instance: object) -> set[str]:
     members = (item for kind in type(instance).__mro__ for item in vars(kind).items())
     computed = {name for name, it in members if type(it) is property}
     return computed | left_out(instance, own_fields(instance))
-
-
-class _Values:
-    """The values of one type in one place."""
-
-    __slots__ = ("checksum", "first", "is_falsy", "is_varied", "size")
-
-    def __init__(self, first: str, is_falsy: bool) -> None:
-        self.first, self.is_falsy, self.is_varied = first, is_falsy, False
-        self.size = self.checksum = 0
-
-
-class _Walk:
-    """Adds each value of a state to its column. A `path` is the checksum of the keys before it."""
-
-    def __init__(self, machine: object, outside: Collection[str], keys: Collection[str]) -> None:
-        self._transient = {f"self.{name}" for name in (*outside, *_not_stored(machine))}
-        self._transient.update(getattr(machine, DECLARATION, ()))
-        self._machine, self._keys, self._used_keys = machine, keys, set[str]()
-        self._counts = Counter[str]()
-        """How often each place occurs, even with None in it."""
-        self._paths = defaultdict[str, int](int)
-        self._values: dict[tuple[str, str], _Values] = {}
-        self._classes: set[tuple[type, str]] = set()
-        self._seen: set[int] = set()
-        self._linked: list[object] = []
-        for name, value in attributes(machine).items():
-            if name not in outside:
-                self._add_attribute(name, value)
-
-    def _add_attribute(self, name: str, value: object) -> None:
-        self._seen.clear()
-        self._add(value, f"self.{name}", 0, 0, False)
-        while self._linked:
-            record = self._linked.pop()
-            self._counts[place := f"self.{name} -> {type(record).__name__}"] += 1
-            self._note_class(record, place)
-            for field, each in fields(record).items():
-                self._add(each, f"{place}.{field}", 0, 1, True)
-
-    def _add(self, value: Any, place: str, path: int, depth: int, is_inner: bool) -> None:
-        """Add a value. It `is_inner` if it is within an object."""
-        self._counts[place] += 1
-        kind: Any = type(value)
-        if value is None:
-            return
-        if kind is str or kind is int or kind is bool:
-            self._add_value(repr(value), place, kind.__name__, path, not value)
-        elif kind is float:
-            self._add_value(checksum(value, None, False), place, "int", path, not value)
-        elif value is self._machine or is_of_process(kind):
-            return
-        elif depth < _DEEPEST and (issubclass(kind, dict) or is_overlaid(kind)):
-            items = value if issubclass(kind, dict) else value._content()
-            self._add_dict(items, place, path, depth + 1, is_inner)
-        elif depth < _DEEPEST and issubclass(kind, _COLLECTIONS):
-            place += ITEMS
-            for each in value:
-                self._add(each, place, path, depth + 1, is_inner)
-        elif is_record(kind) and not issubclass(kind, Enum):
-            self._add_record(value, place, path, depth + 1, is_inner)
-        else:
-            text = checksum(value, self._machine, False)
-            self._add_value(text, place, kind.__name__, path, kind is bytes and not value)
-
-    def _add_dict(self, items: Any, place: str, path: int, depth: int, is_inner: bool) -> None:
-        rows = place + ITEMS
-        for key, each in items.items():
-            if type(key) is str and key in self._keys:
-                self._used_keys.add(key)
-                self._add(each, f"{place}['{key}']", path, depth, is_inner)
-            else:
-                text = repr(key) if type(key) in ATOMS else checksum(key, self._machine, False)
-                self._paths[rows] += (inner := crc32(text.encode(errors="replace"), path))
-                self._add(each, rows, inner, depth, is_inner)
-
-    def _add_record(self, value: object, place: str, path: int, depth: int, is_inner: bool) -> None:
-        own = fields(value)
-        self._note_class(value, place)
-        if not is_inner or ATOMS.issuperset(map(type, own.values())):
-            for field, each in own.items():
-                self._add(each, f"{place}.{field}", path, depth, True)
-        elif id(value) not in self._seen:
-            # Objects may refer to each other, and the path to one depends on the order of visits.
-            self._seen.add(id(value))
-            self._linked.append(value)
-
-    def _note_class(self, record: object, place: str) -> None:
-        if (type(record), place) not in self._classes:
-            self._classes.add((type(record), place))
-            self._transient.update(f"{place}.{name}" for name in _not_stored(record))
-
-    def _add_value(self, text: str, place: str, kind: str, path: int, is_falsy: bool) -> None:
-        if (values := self._values.get((place, kind))) is None:
-            values = self._values[place, kind] = _Values(text, is_falsy)
-        elif text != values.first:
-            values.is_varied = True
-        values.size += 1
-        # A sum of CRCs could stay the same if two values of equal length swap their keys.
-        values.checksum += crc32(text.encode(errors="replace"), path) ** 2
-
-    def columns(self) -> Columns:
-        found = dict.fromkeys(self._counts, _EMPTY)
-        for place, count in self._counts.items():
-            if place.endswith(ITEMS):
-                found[place] = Column(count, True, self._paths[place] % 2**63)
-        for (place, kind), values in self._values.items():
-            field = _FIELD.fullmatch(place)
-            rows = self._counts[field[1] if field else place]
-            is_default = not values.is_varied and (values.is_falsy or values.size == rows > 1)
-            # A value outside the rows is compared with the first state instead.
-            has_data = not is_default or (ITEMS not in place and " " not in place)
-            found[place + _TYPE + kind] = Column(values.size, has_data, values.checksum % 2**63)
-        return Columns(found, frozenset(self._used_keys), frozenset(self._transient))

@@ -7,8 +7,11 @@ from collections.abc import Collection
 from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
+from itertools import count
 from types import SimpleNamespace
 from typing import Any, Final
+
+import msgspec
 
 from raft.replica.check.attributes import (
     ATOMS,
@@ -24,7 +27,7 @@ from raft.replica.check.attributes import (
 )
 
 _COPIED: Final = frozenset(
-    "_io.BytesIO _io.StringIO array.array itertools.count numpy.ndarray random.Random".split()
+    "_io.BytesIO _io.StringIO array.array numpy.ndarray random.Random".split()
 )
 """The types of C code that are safe to copy. The copy of another might own a file, and close it."""
 
@@ -63,9 +66,9 @@ class FirstState:
                 items = list(base.__iter__(value))
                 self._saved[id(value)] = value, items if base in CONTAINERS else None
                 return items
-        if f"{kind.__module__}.{kind.__name__}" in _COPIED:
+        if _can_be_copied(kind):
             with suppress(Exception):
-                self._copies[id(value)] = deepcopy(value)
+                self._copies[id(value)] = _copy(value)
                 self._saved[id(value)] = value, None
         elif kind is SimpleNamespace or (
             has_only_fields(kind) and not issubclass(kind, Enum) and not is_of_process(kind)
@@ -112,7 +115,7 @@ class FirstState:
             container.update(content)
 
     def _first(self, value: object) -> Any:
-        return deepcopy(self._copies[id(value)]) if id(value) in self._copies else value
+        return _copy(self._copies[id(value)]) if id(value) in self._copies else value
 
     def _set(self, owner: Any, now: dict[str, Any], first: dict[str, Any], base: Any) -> None:
         """Reset the attributes, except for what the application has given it after the start."""
@@ -125,6 +128,21 @@ class FirstState:
             is_given |= value is None and name in transient
             if not is_given and now.get(name, self) is not (value := self._first(value)):
                 base.__setattr__(owner, name, value)
+
+
+def _can_be_copied(kind: Any) -> bool:
+    """Return whether a class is known to be safe to copy, as are Python's iterators and hashes."""
+    if kind.__module__ in ("builtins", "itertools"):
+        return hasattr(kind, "__next__")
+    is_hash = kind.__module__ in ("_hashlib", "_blake2")
+    return is_hash or f"{kind.__module__}.{kind.__name__}" in _COPIED
+
+
+def _copy(value: Any) -> object:
+    if type(value) is count:
+        # From Python 3.14 on, only its `repr` tells its position, as in "count(5, 2)".
+        return count(*msgspec.json.decode(f"[{repr(value)[6:-1]}]"))
+    return value.copy() if hasattr(type(value), "hexdigest") else deepcopy(value)
 
 
 def _is_registry(value: Any) -> bool:

@@ -12,8 +12,14 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, NoReturn
 
-from raft.replica.check.attributes import attributes, container_size, fields, is_of_process
-from raft.replica.check.checksums import Checksums, checksum, is_record
+from raft.replica.check.attributes import (
+    attributes,
+    fields,
+    is_of_process,
+    is_record,
+    without_empty_items,
+)
+from raft.replica.check.checksums import Checksums, checksum
 from raft.replica.machine import adapted
 from raft.replica.snapshot_format import read_chunks
 
@@ -21,35 +27,27 @@ from raft.replica.snapshot_format import read_chunks
 class OtherForms:
     """The checksums that a state machine's attributes would have in their rebuilt forms."""
 
-    def __init__(self, machine: object, found: Checksums, is_exact: bool) -> None:
+    def __init__(self, machine: object, found: Checksums) -> None:
         """Read the attributes that have a checksum in `found`."""
-        self._checksum = partial(checksum, machine=machine, is_exact=is_exact)
-        self._is_exact = is_exact
+        self._checksum = partial(checksum, machine=machine)
         values = {name: it for name, it in attributes(machine).items() if name in found}
         self._indexes = dict(self._without_empty_items(values))
         self._queues = list(self._from_their_heads(values))
-        self._trees = {at: self._tree(it, machine) for at, it in values.items() if _is_object(it)}
+        trees = {name: _tree(value) for name, value in values.items()}
+        self._trees = {name: self._checksum(tree) for name, tree in trees.items() if tree}
 
-    def _without_empty_items(self, values: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    def _without_empty_items(self, values: dict[str, Any]) -> Iterator[tuple[str, int]]:
         for name, value in values.items():
-            if type(value) is dict and 0 in map(container_size, value.values()):
-                filled = {at: it for at, it in value.items() if container_size(it) != 0}
-                # Without a filled item, an index looks like an attribute that was forgotten.
-                yield from [(name, self._checksum(filled))] if filled else ()
+            # Without a filled item, an index looks like an attribute that was forgotten.
+            if (filled := without_empty_items(value)) is not value and filled:
+                yield name, self._checksum(filled)
 
     def _from_their_heads(self, values: dict[str, Any]) -> Iterator[Checksums]:
         heads = {name: it for name, it in values.items() if type(it) is int and it > 0}
         for name, value in values.items():
             for head, position in heads.items() if type(value) is list else ():
                 if position <= len(value):
-                    yield {name: self._checksum(value[position:]), head: "0"}
-
-    def _tree(self, value: object, machine: object) -> str:
-        """Describe a tree, or an object that holds its root, by the nodes from left to right."""
-        own = _in_order(value) or {
-            name: (_is_object(it) and _in_order(it)) or it for name, it in fields(value).items()
-        }
-        return checksum(own, machine, self._is_exact)
+                    yield {name: self._checksum(value[position:]), head: checksum(0)}
 
     def rebuilt(self, machine: Any, restored: Checksums, differing: set[str]) -> set[str]:
         """Return the `differing` attributes of a restored `machine` that have lost nothing.
@@ -62,7 +60,7 @@ class OtherForms:
             if self._indexes[name] == restored.get(name) and not is_saved(machine, name):
                 found.add(name)
         for name in differing & self._trees.keys() & values.keys():
-            if _is_object(values[name]) and self._trees[name] == self._tree(values[name], machine):
+            if self._trees[name] == checksum(_tree(values[name]), machine):
                 found.add(name)
         for queue in self._queues:
             if queue.items() <= restored.items() and all(is_saved(machine, at) for at in queue):
@@ -73,6 +71,20 @@ class OtherForms:
 def _is_object(value: object) -> bool:
     kind: Any = type(value)
     return is_record(kind) and not is_of_process(kind)
+
+
+def _tree(value: object) -> object:
+    """Describe a tree, or an object that holds its root, by the nodes from left to right.
+
+    The result is empty for any other value.
+    """
+    if not _is_object(value):
+        return None
+    if nodes := _in_order(value):
+        return nodes
+    own = fields(value)
+    trees = {name: nodes for name, it in own.items() if _is_object(it) and (nodes := _in_order(it))}
+    return trees and own | trees
 
 
 def _in_order(root: object) -> list[dict[str, Any]]:

@@ -14,16 +14,16 @@ from typing import Final
 from raft.node.service import RaftService
 from raft.replica import Replica
 from raft.replica.check.columns import (
-    ITEMS,
     Column,
     Columns,
     columns_of,
     named,
+    only_saved,
     rewritten,
-    saved_columns_of,
     shrunk,
     words_of,
 )
+from raft.replica.check.survey import ITEMS
 from raft.replica.snapshot_format import read_chunks
 from raft.testing.cluster.rolling_upgrade import Release
 from raft.testing.machine_fault import REWRITES, MachineFault
@@ -48,7 +48,7 @@ def _differing(node: RaftService, previous: Release, new: Release) -> list[str]:
     if not is_hand_written(replayed):
         return []
     keys = words_of(old.machine) | words_of(replayed.machine)
-    old_first, first = (columns_of(each.machine, (), keys) for each in (old, replayed))
+    old_first, first = (columns_of(each.machine, keys) for each in (old, replayed))
     _replay(node, old)
     _replay(node, replayed)
     if old.digest != replayed.digest:
@@ -83,7 +83,7 @@ def _lost_rows(before: Columns, now: Columns) -> list[str]:
 
 
 def _saved(replica: Replica, keys: Collection[str], first: Columns) -> Columns:
-    return saved_columns_of(replica.machine, (), keys).changed_from(first)
+    return only_saved(columns_of(replica.machine, keys), replica.machine).changed_from(first)
 
 
 def _replay(node: RaftService, replica: Replica) -> None:
