@@ -99,7 +99,10 @@ def _verify(file: str, keys: Keyring, as_json: bool) -> int:
     with interruptible(), opened_stream(file, is_output=False) as stream:
         found = verify_content(stream or file, keys)
     shown = file if stream is None else f"The backup from {stream.name}"
-    print_result(as_json, f"{shown} is intact: {describe_backup(found)}.", **facts(found))
+    verdict = "is undamaged, but lacks data" if found.meta.fault else "is intact"
+    print_result(as_json, f"{shown} {verdict}: {describe_backup(found)}.", **facts(found))
+    if found.meta.fault and not as_json:
+        click.echo(printable(f"Its snapshot has failed the node's check: {found.meta.fault}."))
     return 0
 
 
@@ -135,6 +138,9 @@ def _verified_file(file: str, keys: Keyring) -> Iterator[tuple[str, Backup]]:
     "--plain", is_flag=True, help="Let nodes without encryption store an encrypted backup's data."
 )
 @click.option(
+    "--accept-loss", is_flag=True, help="Restore a backup whose snapshot has failed its check."
+)
+@click.option(
     "--hold-timers",
     is_flag=True,
     help="Run no timers or other background work of a Durable class until `raft timers release`.",
@@ -150,6 +156,7 @@ def restore(
     replace: bool,
     source: str | None,
     plain: bool,
+    accept_loss: bool,
     hold_timers: bool,
     check: bool,
     yes: bool,
@@ -171,7 +178,7 @@ def restore(
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)
-        allowed = RestoreConsent(replace, source, plain)
+        allowed = RestoreConsent(replace, source, plain, accept_loss)
         return _restore(cluster, path, found, keys, wait_seconds, allowed, hold_timers, as_json)
 
 
@@ -194,6 +201,7 @@ def _restore(
                     replace=allowed.replace,
                     from_cluster=allowed.from_cluster,
                     plain=allowed.plain,
+                    accept_loss=allowed.accept_loss,
                     hold_timers=hold_timers,
                     progress=done,
                     keys=keys,
@@ -250,6 +258,8 @@ def describe_backup(found: Backup) -> str:
     )
     if found.key_id:
         message += f", encrypted with the key {found.key_id}"
+    if meta.fault:
+        message += ", marked as faulty"
     # These names come from the file, so they may contain terminal control characters.
     return printable(message)
 
@@ -257,5 +267,5 @@ def describe_backup(found: Backup) -> str:
 def facts(found: Backup) -> dict[str, object]:
     """Return the description of a backup as fields for JSON output."""
     keys = ("cluster_id", "index", "term", "machine", "machine_version", "taken_at", "server_id")
-    meta = {key: getattr(found.meta, key) for key in ("cluster", *keys)}
+    meta = {key: getattr(found.meta, key) for key in ("cluster", *keys, "fault")}
     return {"file": found.path, "size_bytes": found.size_bytes, "key_id": found.key_id, **meta}

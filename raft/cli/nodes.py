@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import click
@@ -66,10 +67,20 @@ def _why_not_taken(client: BlockingClient, id: str) -> str:
 @click.option(
     "--free-log", is_flag=True, help="Also delete the log from which `raft replay` could go back."
 )
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Compact the log even if the snapshot fails its check. What it lacks is lost.",
+)
 @wait_option(600.0, "Seconds to wait for each node.")
 @cluster_options
 def snapshot(
-    cluster: Cluster, as_json: bool, ids: Sequence[str], free_log: bool, wait_seconds: float
+    cluster: Cluster,
+    as_json: bool,
+    ids: Sequence[str],
+    free_log: bool,
+    accept_loss: bool,
+    wait_seconds: float,
 ) -> None:
     """Take a snapshot on each node ID, or on all nodes, one at a time.
 
@@ -84,7 +95,7 @@ def snapshot(
         raise NotFound(f"no node is called {min(unknown)!r}; the nodes are {', '.join(rows)}")
     nodes = []
     for id in ids or rows:
-        index, error = None, rows[id].error
+        index, warning, error = None, "", rows[id].error
         # The address of a node that forwards may be that of a load balancer.
         by_id = rows[id].is_relayed or (rows[id].status or {}).get("forward")
         server = id if by_id else rows[id].address
@@ -94,23 +105,27 @@ def snapshot(
                 waiting(f"the snapshot of {id}", wait_seconds),
                 progress(f"Snapshot of {printable(id)}"),
             ):
+                ask = partial(client._snapshot, server, wait_seconds, accept_loss)
                 if free_log and (rows[id].status or {}).get("storage_full"):
                     # Such a node stores no further entry, so it keeps only one snapshot instead.
-                    index = client._free_log(server, wait_seconds)
+                    index, warning = ask("FreeLog")
                 elif not error:
-                    index = client.take_snapshot(server, wait_seconds)
-                    index = _free_log(client, server, index, wait_seconds) if free_log else index
+                    index, warning = ask("TakeSnapshot")
+                    index = _free_log(client, ask, index, wait_seconds) if free_log else index
         except RaftError as failure:
             error = cause_of(failure)
-        nodes.append({"id": id, "snapshot_index": index, "error": error})
+        nodes.append({"id": id, "snapshot_index": index, "error": error, "warning": warning})
         if not error and not as_json:
-            click.echo(printable(f"{id} has a snapshot up to entry {index}."))
+            but = warning and f", but {warning}"
+            click.echo(printable(f"{id} has a snapshot up to entry {index}{but}."))
     print_result(as_json, "", nodes=nodes)
     if failed := [f"{each['id']}: {each['error']}" for each in nodes if each["error"]]:
         raise click.ClickException(f"the snapshot failed on {'; '.join(failed)}")
 
 
-def _free_log(client: BlockingClient, server: str, index: int, seconds: float) -> int:
+def _free_log(
+    client: BlockingClient, ask: Callable[[str], tuple[int, str]], index: int, seconds: float
+) -> int:
     """Take a second snapshot just behind the one up to `index`, and return its last index.
 
     A node keeps its log from its previous snapshot on, in case the newest one gets damaged.
@@ -118,7 +133,7 @@ def _free_log(client: BlockingClient, server: str, index: int, seconds: float) -
     # This appends an entry that no state machine sees.
     client.open_session()
     deadline = time.monotonic() + seconds
-    while (freed := client._free_log(server, seconds)) <= index:
+    while (freed := ask("FreeLog")[0]) <= index:
         if time.monotonic() > deadline:
             raise Timeout(
                 False, "it applies no new entries, so it keeps its log; see `raft status`"

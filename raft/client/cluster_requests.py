@@ -79,12 +79,18 @@ class ClusterRequests:
 
         return await self.search.ask(step, remaining)
 
-    async def take_snapshot(
-        self, remaining: Remaining, server: str, name: str = "TakeSnapshot"
-    ) -> int:
-        """Take a snapshot on `server` with the request `name`; return its last index."""
+    async def take_snapshot(self, remaining: Remaining, server: str) -> int:
+        """Take a snapshot on `server`; return its last index."""
+        return (await self.snapshot(remaining, server, "TakeSnapshot"))[0]
+
+    async def snapshot(
+        self, remaining: Remaining, server: str, name: str, accept_loss: bool = False
+    ) -> tuple[int, str]:
+        """Take a snapshot with the request `name`; return its last index and a warning."""
         try:
-            return int((await self._ask_member(server, name, remaining))["index"])
+            consent = {"accept_loss": True} if accept_loss else {}
+            answer = await self._ask_member(server, name, remaining, **consent)
+            return int(answer["index"]), answer.get("warning") or ""
         except OutcomeUnknown as error:
             raise NotAppended(cause_of(error)) from None
 
@@ -194,7 +200,9 @@ class ClusterRequests:
     async def _status(self, link: Link, seconds: float) -> dict[str, object]:
         return as_mapping((await self.search.small(link, "Status", seconds))["status"])
 
-    async def _ask_member(self, server: str, name: str, remaining: Remaining) -> dict[str, Any]:
+    async def _ask_member(
+        self, server: str, name: str, remaining: Remaining, **arguments: object
+    ) -> dict[str, Any]:
         """Send a request to `server`, an id or an address, directly or through another node."""
         require_text("server", server)
         search = self.search
@@ -217,8 +225,8 @@ class ClusterRequests:
             if link.relays:
                 # If that node cannot reach the member, this client may still be able to.
                 with suppress(NotAppended):
-                    return await timed(link, name, max(remaining(), 0.001), to=server)
+                    return await timed(link, name, max(remaining(), 0.001), to=server, **arguments)
         direct: Link = await self.search.reach(address, remaining)
         if name == "Status":
             return await self.search.small(direct, name, max(remaining(), 0.001))
-        return await direct.request(name, max(remaining(), 0.001))
+        return await direct.request(name, max(remaining(), 0.001), **arguments)

@@ -30,6 +30,7 @@ Meta has these keys; a reader ignores others:
     taken_at         by that node's clock, in seconds since 1970
     cluster          the cluster's name; missing if it is not known
     encrypts         true if that node encrypted its own files; otherwise missing
+    fault            why its snapshot has failed the node's check; otherwise missing
 """
 
 from __future__ import annotations
@@ -77,6 +78,7 @@ class BackupMeta(msgspec.Struct, frozen=True):
         taken_at: when it was taken, by that node's wall clock, in seconds since 1970.
         cluster: the name of the cluster; empty if it is not known.
         encrypts: whether the node that provided the backup encrypted its own files.
+        fault: why the backup lacks data, if its snapshot has failed the node's check; or empty.
     """
 
     cluster_id: str
@@ -89,6 +91,7 @@ class BackupMeta(msgspec.Struct, frozen=True):
     taken_at: _Number = 0
     cluster: str = ""
     encrypts: bool = False
+    fault: str = ""
 
 
 _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
@@ -97,7 +100,7 @@ _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
 def encode_meta(meta: BackupMeta) -> bytes:
     """Encode `meta` for a backup's header."""
     fields = msgspec.structs.asdict(meta)
-    for optional in "cluster", "encrypts":
+    for optional in "cluster", "encrypts", "fault":
         if not fields[optional]:
             del fields[optional]
     return msgspec.msgpack.encode(fields)

@@ -22,6 +22,7 @@ class RestoreConsent:
     replace: bool = False
     from_cluster: str | None = None
     plain: bool = False
+    accept_loss: bool = False
 
     @contextmanager
     def checking(self, backup: Backup, status: Mapping[str, Any]) -> Iterator[bool]:
@@ -30,10 +31,17 @@ class RestoreConsent:
         The block carries out the restore.
 
         Raises:
-            BadConfiguration: the backup is not of `from_cluster`, or the restore needs `plain`.
+            BadConfiguration: the backup is not of `from_cluster`, or the restore needs `plain` or
+                `accept_loss`.
             WouldReplace: the cluster has data, and the restore needs `from_cluster`.
         """
         self._check_source(backup)
+        if backup.meta.fault and not self.accept_loss:
+            raise BadConfiguration(
+                f"the backup lacks data, as the node found when it was taken: {backup.meta.fault}. "
+                "Use another backup. If you can do without that data, give --accept-loss (in "
+                "Python, accept_loss=True)"
+            )
         self._check_encryption(backup, status)
         # The file that `raft sql load` builds comes from no cluster.
         is_foreign = bool(backup.meta.cluster_id) and not _is_own(backup, status)

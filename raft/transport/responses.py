@@ -111,8 +111,8 @@ RESPONSES: Final = {
     "EndRestore": Response({"index": "integer"}, changes=True),
     "Skip": Response({"index": "integer"}, changes=True),
     "FinalizeUpgrade": Response({"switched": "integer"}, changes=True),
-    "TakeSnapshot": Response({"index": "integer"}),
-    "FreeLog": Response({"index": "integer"}),
+    "TakeSnapshot": Response({"index": "integer", "warning?": "text"}),
+    "FreeLog": Response({"index": "integer", "warning?": "text"}),
     "CheckStart": Response({"obstacle": "text"}),
 }
 

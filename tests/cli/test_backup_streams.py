@@ -25,6 +25,7 @@ from raft.cli.main import run
 from raft.formats.backup_file import BackupReader, BackupWriter
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
+from raft.node.recovery.backups import Backups
 from raft.replica.backups import content_around
 from raft.security.keys import Keyring
 from raft.testing import InProcessCluster
@@ -262,6 +263,21 @@ async def test_a_scheduled_job_removes_old_backups_only_after_a_success(node, tm
     kept, new, other = sorted(os.listdir(tmp_path / "work"))
     assert [kept, other] == old[-2:]
     assert re.fullmatch(r"\d{8}T\d{6}Z\.backup", new)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("example", ["raft_backup.service", "kubernetes_backup.yaml"])
+@pytest_twisted.ensureDeferred
+async def test_a_scheduled_job_keeps_its_newest_backup_without_a_fault(
+    node, tmp_path, monkeypatch, example
+):
+    described = Backups._meta
+    monkeypatch.setattr(Backups, "_meta", lambda self, meta, _: described(self, meta, "a fault"))
+    await shell(node, "touch 1999Z.backup 2000Z.backup 2001Z-faulty.backup 2002Z-faulty.backup")
+    done = await shell(node, script_of(example), KEEP="2")
+    assert done.returncode == 0, done.stderr
+    *kept, new = sorted(os.listdir(tmp_path / "work"))
+    assert (kept, new[-15:]) == (["2000Z.backup", "2002Z-faulty.backup"], "Z-faulty.backup")
 
 
 @pytest.mark.integration

@@ -14,6 +14,7 @@ from raft.formats.backup_file import verify
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.snapshots.filled import Filled
+from raft.node.snapshots.kept_log import KeptLog
 from raft.release import VERSION
 from raft.replica import Replica
 from raft.replica.check.columns import columns_of, named, shrunk, vanished
@@ -59,15 +60,15 @@ def test_the_state_machine_is_recorded(code, command, line):
         assert (cluster.directory("n1") / "state-machine").read_text() == f"{line}\n"
 
 
-@pytest.mark.parametrize("file", ["filled-1.json", "filled-2.json"])
+@pytest.mark.parametrize("file", ["filled-1.json", "filled-2.json", "filled-3.json"])
 @pytest.mark.parametrize("is_same_code", [False, True])
 def test_the_filled_containers_are_read(is_same_code, file):
     line = Path(__file__).with_name(file).read_text()
     directory = SimpleNamespace(path="data", read_marker={"filled": line}.get)
     replica = Replica(machine := Adder())
-    machine.rows, replica.last_applied = {}, 6
+    machine.rows, replica.last_applied = {}, json.loads(line)[0]
     code = json.loads(line)[1] if is_same_code else "other"
-    refusal = pytest.raises(StateMachineFailed, match=r"up to 6 has items in self\.rows")
+    refusal = pytest.raises(StateMachineFailed, match=r"up to \d has items in self\.rows")
     with nullcontext() if is_same_code else refusal:
         Filled(directory, None, code).refuse_emptied(replica, {})
 
@@ -78,9 +79,28 @@ def test_the_columns_are_read(monkeypatch):
     directory, storage = SimpleNamespace(read_marker={"filled": line}.get), MemoryStorage()
     other, machine = Filled(directory, storage, "other").other_release(), type("Old", (), {})()
     machine.rows = {name: {"name": name} for name in ("ada", "bob")}
-    now = columns_of(machine, (), other.in_snapshot.keys)
+    now = columns_of(machine, other.in_snapshot.keys)
     assert named(shrunk(other.in_snapshot, now)) == "self.rows[...]['phone']"
     assert named(vanished(other.latest, now, Counter())) == "self.rows[...]['phone']"
+
+
+def test_the_blank_fields_are_read(monkeypatch):
+    monkeypatch.setattr(RealFiles, "access", RealFiles.access)
+    line = Path(__file__).with_name("filled-3.json").read_text()
+    directory, storage = SimpleNamespace(read_marker={"filled": line}.get), MemoryStorage()
+    assert Filled(directory, storage, "other").other_release().latest.blank == {"self.phones"}
+
+
+@pytest.mark.parametrize("is_same_code", [False, True])
+def test_the_verdict_of_a_failed_check_is_read(is_same_code):
+    line = Path(__file__).with_name("kept-log-1.json").read_text()
+    directory = SimpleNamespace(read_marker={"kept-log": line}.get)
+    kept = KeptLog.read(directory, json.loads(line)[0] if is_same_code else "other", 0)
+    assert (kept.needs_snapshot, "back self.calls" in kept.error) == (True, is_same_code)
+
+
+def test_a_backup_has_the_fault_of_its_snapshot():
+    assert "back self.calls" in verify(str(Path(__file__).with_name("faulty-1.backup"))).meta.fault
 
 
 def test_the_addresses_are_recorded_as_their_hash():

@@ -82,7 +82,9 @@ RUNBOOK = {
     "held": Row(CRITICAL, incident=incidents.a_node_is_held),
     "expired": Row("RaftCertificateEnds", {"raft_tls_expires_seconds": -1}, test=RENEWAL),
     "snapshots-differ": Row("RaftSnapshotsDiffer", like="disputed"),
-    "snapshot-doubt": Row(),
+    "snapshot-doubt": Row(
+        test="node/snapshots/test_checking.py::test_an_operator_accepts_the_loss_for_one_snapshot"
+    ),
     "removed": Row(incident=incidents.a_node_was_removed),
     "no-cluster": Row(incident=incidents.a_new_node_waits),
     # Its only command is `raft status`, which every incident runs.
@@ -125,6 +127,7 @@ RUNBOOK = {
     "slow-reactor": Row(),
     "behind": Row("RaftNodeBehind", {"raft_behind_seconds": 31}),
     "snapshot": Row("RaftSnapshotFails", incident=incidents.snapshots_fail),
+    "snapshot-form": Row(),
     "snapshot-unchecked": Row(like="snapshot"),
     "authority": Row("RaftAuthoritiesDiffer", test=RENEWAL),
     "expires": Row(test=RENEWAL),

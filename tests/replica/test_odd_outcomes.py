@@ -47,8 +47,12 @@ def test_a_result_that_cannot_be_encoded_is_dropped_and_not_refused(name: str) -
 
 def test_the_caller_learns_which_field_cannot_be_encoded_but_no_key() -> None:
     lease = make_dataclass("Lease", ["device", "address"])("laptop", IPv4Address(1))
-    machine = type("Leases", (Odd,), dict.fromkeys(["apply", "query"], lambda *_: {"key": [lease]}))
-    with InProcessCluster(machine, 1) as cluster:
+    machine = type(
+        "Leases",
+        (Odd,),
+        dict.fromkeys(["apply", "query"], lambda _, given, context=None: {"key": [lease]}),
+    )
+    with InProcessCluster(machine, nodes=1) as cluster:
         for call in cluster.client().write, cluster.client().read:
             with pytest.raises((ResultDropped, CommandFailed)) as caught:
                 cluster.run(call(1))

@@ -62,6 +62,8 @@ def test_a_public_method_takes_what_its_question_has(
         (RaftClient, commands.OpenSession),
         (RaftClient, commands.Status),
         (RaftClient, commands.TakeSnapshot),
+        # Only an operator's command accepts a loss.
+        (RaftService, commands.TakeSnapshot),
         # That one takes the batches of this process.
         (RaftService, commands.Read),
     }:

@@ -2,7 +2,8 @@
 
 A release may be rolled back before it has stored any snapshot, and perhaps because it has crashed.
 The older release can protect only the fields that are on record. So a child counts them at growing
-intervals after a start, and at a clean stop.
+intervals after a start, and at a clean stop. Without that last count, a field that was still blank
+may have got data since, so it is protected too.
 """
 
 from __future__ import annotations
@@ -70,6 +71,8 @@ class Counting:
             await self._count()
             if timer.active():
                 timer.cancel()
+        if self._index == self.context.replica.last_applied:
+            await self.in_thread(self.filled.note_stop)
 
     async def _count(self) -> None:
         context, replica = self.context, self.context.replica

@@ -75,13 +75,21 @@ class Filled:
     def note_snapshot(self, index: int, verdict: Verdict | None) -> None:
         """Record the snapshot that is about to replace the log, and with it all earlier data."""
         checked = verdict or Verdict()
-        self._write(_Content(index, self.code, checked.filled, checked.columns))
+        columns = checked.columns
+        self._write(_Content(index, self.code, checked.filled, columns, self.code, columns))
 
     def note_state(self, columns: Columns | None) -> None:
         """Record the columns of a state that also has the commands after the newest snapshot."""
         content = self._read()
         content.later_code, content.later_columns = self.code, columns
         self._write(content)
+
+    def note_stop(self) -> None:
+        """Record that no command follows the last count, so that its blank fields have no data."""
+        content = self._read()
+        if content.later_code == self.code and (columns := content.later_columns) and columns.blank:
+            content.later_columns = msgspec.structs.replace(columns, blank=frozenset())
+            self._write(content)
 
     def other_release(self) -> OtherRelease:
         """Return what other code has recorded. Only a forked child may call it."""

@@ -129,11 +129,29 @@ SNAPSHOT_DOUBT: Final = declare(
 @check_running
 def _snapshot_doubt(_: Status, member: MemberStatus) -> Iterator[Problem]:
     if doubt := member.snapshot_doubt:
+        mib = (member.log_bytes or 0) / 2**20
         yield SNAPSHOT_DOUBT.at(
             member.id,
-            f"{doubt}. The node keeps a longer log for now. Backups have the same fault.",
-            ("Do that before the log reaches its bound.", ""),
+            f"{doubt}. The node keeps its log, which has {mib:,.1f} MiB, and refuses writes once "
+            "its disk has space only for a snapshot. Its backups have the same fault.",
+            ("Correct the class, and deploy it. Nothing is lost until then.", ""),
+            (
+                "If you can do without that data, compact the log once. The data is then lost:",
+                f"raft snapshot --accept-loss {quote(member.id)}",
+            ),
         )
+
+
+SNAPSHOT_FORM: Final = declare(
+    "snapshot-form", "warning", 543, "The snapshots of {id} change the form of its data"
+)
+
+
+@check_running
+def _snapshot_form(_: Status, member: MemberStatus) -> Iterator[Problem]:
+    if form := member.snapshot_form:
+        effect = f"No data is lost, but after restore(), {form}."
+        yield SNAPSHOT_FORM.at(member.id, effect, ("Correct the class, and deploy it.", ""))
 
 
 SNAPSHOT_UNCHECKED: Final = declare(
@@ -148,5 +166,5 @@ def _snapshot_unchecked(_: Status, member: MemberStatus) -> Iterator[Problem]:
             member.id,
             f"An attribute that snapshot() forgets would be lost without a warning: {cause}.",
             ("Remove that cause, and try again:", f"raft snapshot {quote(member.id)}"),
-            ("Or set `check_snapshots = False` in the class, and rely on `raft replay`.", ""),
+            ("Where no check is possible, check the snapshots with `raft replay`.", ""),
         )

@@ -149,6 +149,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     snapshot_bytes: Annotated[int | None, _REPORTED("As in its own status.")] = None
     snapshot_error: Annotated[str, _REPORTED("As in its own status.")] = ""
     snapshot_doubt: Annotated[str, _REPORTED("As in its own status.")] = ""
+    snapshot_form: Annotated[str, _REPORTED("As in its own status.")] = ""
     snapshot_check_error: Annotated[
         str, _REPORTED("Its `snapshot_unchecked`, unless its class has turned the check off.")
     ] = ""

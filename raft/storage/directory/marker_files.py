@@ -16,6 +16,8 @@ A marker file is one line of ASCII. One that is missing or cannot be read counts
                  attributes whose items it brings back; its columns or null; the digest of the code
                  that has last counted a later state; and its columns or null. The last three may be
                  missing. `Columns` in `raft/replica/check/columns.py` describes the columns
+    kept-log     a JSON array, from a failed check of a snapshot until the next snapshot: the
+                 digest of the code that was last checked, and what is wrong with it or ""
     engine       this node's version of SQLite, and two indexes; see `raft.node.upgrades.engines`
     cluster-name  `node.cluster` at the last start
     addresses    the SHA-256, in hex, of the node's peer address, a space and its client address,
@@ -28,6 +30,7 @@ import contextlib
 import os
 from typing import Final
 
+from raft.storage.directory.reserved_space import replace_in_reserved_space
 from raft.storage.files import Files, read_file, replace_file
 
 NEW_CLUSTER: Final = "new-cluster"
@@ -37,6 +40,7 @@ UPGRADES: Final = "upgrades"
 DISPUTED: Final = "disputed"
 STATE_MACHINE: Final = "state-machine"
 FILLED: Final = "filled"
+KEPT_LOG: Final = "kept-log"
 ENGINE: Final = "engine"
 CLUSTER_NAME: Final = "cluster-name"
 
@@ -45,7 +49,7 @@ _MOST_BYTES: Final = 1024
 
 def read_marker(files: Files, path: str, name: str) -> str:
     """Return the marker file `name` of the directory `path`, or "". Blocks."""
-    most_bytes = None if name == FILLED else _MOST_BYTES
+    most_bytes = None if name in (FILLED, KEPT_LOG) else _MOST_BYTES
     try:
         content = read_file(files, os.path.join(path, name), most_bytes) or b""
     except OSError:
@@ -57,7 +61,9 @@ def write_marker(files: Files, path: str, name: str, text: str) -> None:
     """Replace the file `name`, or remove it if `text` is empty. It blocks, and ignores errors."""
     with contextlib.suppress(OSError):
         if text:
-            replace_file(files, path, name, f"{text}\n".encode("ascii"))
+            # A log that is kept may have filled the disk.
+            replace = replace_in_reserved_space if name == KEPT_LOG else replace_file
+            replace(files, path, name, f"{text}\n".encode("ascii"))
         else:
             files.unlink(os.path.join(path, name))
             files.sync_directory(path)

@@ -123,6 +123,8 @@ class LogWriter:
     """Whether the directory still needs an fsync after the deletion of a segment."""
     _preparing: Generator[None, None, Segment] | None = None
     _spare_lock: Lock = field(factory=Lock, init=False)
+    may_grow: Callable[[], bool] = field(default=lambda: True, init=False)
+    """Whether `tidy` may begin a spare segment. Entries that were accepted get one in any case."""
 
     def __attrs_post_init__(self) -> None:
         """Create the reader, and arrange for a new segment if the encryption key has changed."""
@@ -254,6 +256,8 @@ class LogWriter:
             if removes:
                 self._remove_oldest()
             elif self.needs_spare:
+                if self._preparing is None and not self.may_grow():
+                    raise OSError(errno.ENOSPC, "the remaining space is needed for a snapshot")
                 with self._spare_lock:
                     self._prepare()
         except MISSING:

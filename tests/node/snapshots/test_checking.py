@@ -8,17 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.threads import deferToThread
 from zope.interface import implementer
 
 import raft
-from raft.errors import NodeStopped
+from raft.errors import BadConfiguration, NodeStopped, StorageFull
 from raft.formats.backup_file import verify
 from raft.machines.overlaid import Overlaid
 from raft.node.bounds import Bounds
 from raft.node.recovery import backups
-from raft.node.snapshots import checking, generator_wait, policy, snapshots
+from raft.node.snapshots import checking, counting, generator_wait, policy, snapshots
 from raft.runtime import forked
 from tests.node.running import Nodes, outcome, until
 from tests.replay.data import typed
@@ -203,30 +203,106 @@ async def test_an_open_snapshot_may_change_the_form_of_the_state(nodes, machine)
         assert node.status()["snapshot_doubt"] == node.status()["snapshot_unchecked"] == ""
 
 
-@pytest.mark.parametrize("bound", ["periods", "replay", "disk"])
+def command(nodes, node, *words):
+    return deferToThread(typed, *words, "-e", nodes.member(node).client_address)
+
+
 @pytest_twisted.ensureDeferred
-async def test_the_log_is_compacted_at_a_bound_and_the_problem_stays(nodes, monkeypatch, bound):
+async def test_the_log_is_kept_for_any_number_of_periods_with_few_attempts(nodes):
     node = await started(nodes, Forgets(), bounds=Bounds(snapshot_entries=5))
-    for _ in range(7):
+    for _ in range(100):
         await node.write("a")
-    await until(lambda: node.components.snapshots.policy.has_failed_verification)
-    assert not node.status()["snapshot_index"]
-    if bound == "periods":
-        for _ in range(5 * policy.KEPT_PERIODS):
-            await node.write("a")
-    elif bound == "replay":
-        node.components.snapshots.policy.replay_seconds = 20 * policy.KEPT_REPLAY_SECONDS
-    else:
-        monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1 << 20))
-    await until(lambda: node.status()["snapshot_index"])
-    assert "self.calls" in node.status()["snapshot_doubt"]
+        await until(lambda: not node.components.snapshots.is_taking)
+    status = node.status()
+    assert (status["snapshot_index"], "self.calls" in status["snapshot_doubt"]) == (0, True)
+    assert 2 <= status["snapshot_failed_count"] <= 7
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_damaged_snapshot_is_replaced_in_spite_of_a_doubt(nodes):
+async def test_a_damaged_snapshot_is_not_replaced_by_a_faulty_one(nodes):
     node = await started(nodes, Forgets(), "a")
     node.components.snapshots.take_anew()
+    assert "self.calls" in str(await outcome(node.take_snapshot()))
+    assert files(nodes) == []
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_verdict_outlasts_a_restart_without_a_check_until_the_code_changes(
+    nodes, monkeypatch
+):
+    await outcome((await started(nodes, Forgets(), "a")).take_snapshot())
+    monkeypatch.setattr(forked, "fork_obstacle", lambda: "it cannot fork")
+    node = await restarted(nodes, Forgets())
+    await node.when_ready()
+    assert "back self.calls" in str(await outcome(node.take_snapshot()))
+    node = await restarted(nodes, Counts())
+    await node.when_ready()
     assert await node.take_snapshot() == node.replica.last_applied
+    assert not (nodes.path / "a/kept-log").exists()
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_operator_accepts_the_loss_for_one_snapshot(nodes):
+    node = await started(nodes, Forgets(), "a")
+    assert (await command(nodes, node, "snapshot")).code == 1
+    await until(lambda: "snapshot-doubt" in problems(node))
+    (problem,) = (each for each in node.status()["problems"] if each["kind"] == "snapshot-doubt")
+    ran = await command(nodes, node, *problem["remedy"][-1]["run"].split()[1:])
+    assert (ran.code, "as you have accepted: restore() does not" in ran.out) == (0, True)
+    assert (node.status()["snapshot_doubt"], files(nodes)) == ("", [".snap"])
+    await node.write("a")
+    assert "back self.calls" in str(await outcome(node.take_snapshot()))
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch):
+    def disk_usage(_):
+        used = sum(each.stat().st_size for each in (nodes.path / "a").glob("*.wal"))
+        return SimpleNamespace(total=total_bytes, free=total_bytes - used)
+
+    total_bytes = 8 << 20
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    node = await started(nodes, Forgets(), "a", segment_size_bytes=1 << 20)
+    await outcome(node.take_snapshot())
+    for _ in range(80):
+        if isinstance(await outcome(node.write("a" * 100_000)), StorageFull):
+            break
+    assert node.status()["storage_full"]
+    assert disk_usage(None).free >= node.status()["log_bytes"] // 2 > 1 << 20
+    await until(lambda: {"disk-full", "snapshot-doubt"} <= set(problems(node)))
+    (problem,) = (each for each in node.status()["problems"] if each["kind"] == "disk-full")
+    assert (await command(nodes, node, *problem["remedy"][-1]["run"].split()[1:])).code == 0
+    await until(lambda: not node.status()["storage_full"])
+    await node.write("a")
+
+
+@pytest.mark.parametrize("machine", [Counts, Forgets])
+@pytest_twisted.ensureDeferred
+async def test_a_restart_snapshot_is_checked(nodes, monkeypatch, machine):
+    monkeypatch.setattr(checking.Checking, "check_first", lambda _: None)
+    monkeypatch.setattr(machine, "restart_snapshots", True, raising=False)
+    node = await started(nodes, machine(), "a")
+    node.components.snapshots.policy.replay_limit_seconds = 1e-9
+    await node.write("a")
+    await until(lambda: (nodes.path / "a/restart.snap").exists() or node.status()["snapshot_doubt"])
+    await until(lambda: not node.components.snapshots.is_taking)
+    assert (nodes.path / "a/restart.snap").exists() is (machine is Counts)
+    if machine is Counts:
+        # The check takes a fork at least, and that counts towards the pause until the next one.
+        assert node.components.snapshots.policy.replay_limit_seconds > policy.REPLAY_SECONDS
+
+
+@pytest_twisted.ensureDeferred
+async def test_another_form_is_named_and_the_log_is_compacted(nodes):
+    class HasTuples(Counts):
+        def apply(self, command, context):
+            self.rows[command] = (1, 2)
+
+    node = await started(nodes, HasTuples(), ADA)
+    ran = await command(nodes, node, "snapshot")
+    assert (ran.code, "self.rows[...] was a tuple, and is a list" in ran.out) == (0, True)
+    await until(lambda: problems(node) == ["snapshot-form"])
+    assert (files(nodes), ADA in str(node.status())) == ([".snap"], False)
 
 
 @pytest_twisted.ensureDeferred
@@ -237,8 +313,13 @@ async def test_a_backup_is_served_in_spite_of_a_doubt_with_a_warning(nodes, tmp_
     ran = await deferToThread(typed, "backup", "-e", address, tmp_path / "backup")
     assert (ran.code, files(nodes)) == (0, [])
     assert "this backup may lack data: restore() does not bring back self.calls" in ran.err
+    verified = await deferToThread(typed, "backup", "--verify", tmp_path / "backup")
+    assert (verified.code, "intact" in verified.out) == (0, False)
+    assert "back self.calls" in verified.out
     await node.write("a")
-    await node.restore(str(tmp_path / "backup"), replace=True)
+    with pytest.raises(BadConfiguration, match=r"self\.calls.*--accept-loss"):
+        await node.restore(str(tmp_path / "backup"), replace=True)
+    await node.restore(str(tmp_path / "backup"), replace=True, accept_loss=True)
     assert await node.read("a") == 2
 
 
@@ -476,7 +557,7 @@ async def test_a_rollback_serves_and_keeps_the_data_of_the_newer_release(
     assert ADA not in (nodes.path / "a/filled").read_text()
 
 
-@pytest.mark.parametrize("step", ["declare", "delete"])
+@pytest.mark.parametrize("step", ["declare", "accept"])
 @pytest_twisted.ensureDeferred
 async def test_one_step_accepts_a_deliberate_removal(nodes, step):
     class Declares(Counts):
@@ -484,10 +565,27 @@ async def test_one_step_accepts_a_deliberate_removal(nodes, step):
 
     await (await started(nodes, KeepsPhones(), ADA)).take_snapshot()
     node = await restarted(nodes, Declares())
-    if step == "delete":
+    if step == "accept":
         await until(lambda: problems(node) == ["snapshot-doubt"])
-        (nodes.path / "a/filled").unlink()
+        assert (await command(nodes, node, "snapshot", "--accept-loss")).code == 0
     await node.when_ready()
     await node.write("bob")
     assert await node.take_snapshot() == node.replica.last_applied
     assert node.status()["snapshot_doubt"] == ""
+
+
+@pytest.mark.parametrize("is_clean", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_a_field_that_was_blank_at_the_last_count_is_protected_after_a_crash(
+    nodes, monkeypatch, is_clean
+):
+    class GetsPhonesLater(KeepsPhones):
+        apply = Counts.apply
+
+    node = await started(nodes, GetsPhonesLater(), ADA)
+    await node.take_snapshot()
+    if not is_clean:
+        monkeypatch.setattr(counting.Counting, "count_at_stop", lambda _: succeed(None))
+    node = await restarted(nodes, Counts())
+    await node.when_ready()
+    assert ("lacks self.phones" in str(await outcome(node.take_snapshot()))) is not is_clean

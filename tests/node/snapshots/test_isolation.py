@@ -239,7 +239,7 @@ def test_a_thread_that_reaches_outside_only_stops_itself(monkeypatch):
 
 
 HOST = """
-import ctypes, os, struct, sys, threading, time
+import mmap, os, sys, threading, time
 from raft.runtime import forked, seccomp
 forked.other_thread = lambda: sys.argv[1]
 
@@ -296,9 +296,11 @@ def compute():
 
 sys.addaudithook(lambda event, arguments: None)
 # The thread asks for the GIL while the kernel copies the page tables of this heap.
-heap = bytes(range(256)) * (1 << 20)
+heap = mmap.mmap(-1, 256 << 20, mmap.MAP_PRIVATE)
+heap.madvise(mmap.MADV_NOHUGEPAGE)
+heap[::4096] = bytes(len(heap) // 4096)
 sys.setswitchinterval(0.0002)
 threading.Thread(target=compute, daemon=True).start()
-print({result() for _ in range(5)})
+print({result() for _ in range(10)})
 """
     assert in_host(request, code) == "{'done'}\n"

@@ -54,16 +54,22 @@ spec:
           {{- include "txraft.backups" . | nindent 10 }}
               # Old backups are removed only after a new one has passed its check, and by count, so
               # that the last ones stay however long backups fail. Files with other names stay too.
+              # A backup that lacks data gets "-faulty" into its name, and the newest backup without
+              # that mark always stays.
               command:
                 - sh
                 - -ec
                 - |
-                  new=$(date -u +%Y%m%dT%H%M%SZ).backup
+                  new=$(date -u +%Y%m%dT%H%M%SZ)
                   rm -f *.new *.partial
                   raft backup $new.new
-                  raft backup --verify $new.new
-                  mv $new.new $new
-                  ls -r [0-9]*Z.backup | tail -n +$((KEEP + 1)) | xargs rm -f
+                  said=$(raft backup --verify $new.new)
+                  echo "$said"
+                  case "$said" in *"marked as faulty"*) mark=-faulty;; *) mark=;; esac
+                  mv $new.new $new$mark.backup
+                  whole=$(ls | grep -x "[0-9T]*Z.backup" | tail -n 1)
+                  ls -r | grep -xE "[0-9T]+Z(-faulty)?.backup" | tail -n +$((KEEP + 1)) |
+                    grep -vx "$whole" | xargs rm -f
 {{- end }}
 
 {{- /* A pod with the volume. It ends in its container, which still needs a command. */}}
