@@ -196,12 +196,12 @@ class Scene:
         shutil.copytree(moved, directory, dirs_exist_ok=True)
         self.nodes[id].start()
         large = "write " + shlex.quote(json.dumps("x" * 100_000))
-        for _ in range(4):
+        for _ in range(6):
             self.raft(large)
         self.raft(f"member can-stop {'node2' if id == 'node3' else 'node3'} --wait 60")
         self.raft(f"snapshot {id}")
         fill_up(directory / "ballast")
-        for _ in range(3):
+        for _ in range(2):
             self.raft(large)
         self.problem("disk-full")
 

@@ -280,7 +280,7 @@ def test_a_lost_volume_waits_for_a_full_disk(scene):
     scene.problem("no-writes")
     node = scene.nodes["node3"].place
     replace = f"member replace node3 node3 {node.peers} {node.clients} --yes --cluster orders"
-    assert "nothing was done" in scene.raft(replace, fails=True)
+    assert "Nothing was done" in scene.raft(replace, fails=True)
     (scene.nodes["node2"].data_directory / "ballast").unlink()
     scene.is_over("no-writes")
     scene.is_over("disk-full")
@@ -295,7 +295,7 @@ def test_rejoin_refuses_what_is_unsafe_and_finishes_when_it_is_run_again(scene):
     scene.delete_members("node3")
     assert "nothing was done" in scene.raft(rejoin)
     scene.stop("node2", "node3")
-    assert "nothing was done" in scene.raft(rejoin, fails=True)
+    assert "Nothing was done" in scene.raft(rejoin, fails=True)
     assert not [*scene.path.glob("*before-rejoin*")]
     scene.nodes["node2"].start()
     scene.raft("member can-stop node3 --wait 60")
