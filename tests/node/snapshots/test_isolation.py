@@ -248,10 +248,13 @@ def killing(number):
     assert not any(step() for step in seccomp._installation([load, (0x15, 0, 1, number), kill]))
 
 def result():
+    child = forked.Child(lambda _: [b"done"], 1 << 30, 20)
     try:
-        return next(forked.Child(lambda _: [b"done"], 1 << 30, 20)).decode()
+        return next(child).decode()
     except forked.ChildFailed as error:
         return str(error)
+    finally:
+        child.close()
 """
 
 
@@ -290,17 +293,25 @@ os._exit(0)
 def test_an_audit_hook_of_the_host_does_not_hang_the_child(request):
     """From CPython 3.14 on, such a hook runs between the steps of a bare fork."""
     code = """
+from concurrent.futures import ThreadPoolExecutor
+
 def compute():
     while True:
         sum(range(100))
 
+def fork():
+    # The kernel copies the lowest addresses first. So this thread's state comes after the heap,
+    # and the other thread has the time to ask for the GIL.
+    heap = mmap.mmap(-1, 256 << 20, mmap.MAP_PRIVATE)
+    heap.madvise(mmap.MADV_NOHUGEPAGE)
+    heap[::4096] = bytes(len(heap) // 4096)
+    print({result() for _ in range(5)})
+
 sys.addaudithook(lambda event, arguments: None)
-# The thread asks for the GIL while the kernel copies the page tables of this heap.
-heap = mmap.mmap(-1, 256 << 20, mmap.MAP_PRIVATE)
-heap.madvise(mmap.MADV_NOHUGEPAGE)
-heap[::4096] = bytes(len(heap) // 4096)
 sys.setswitchinterval(0.0002)
 threading.Thread(target=compute, daemon=True).start()
-print({result() for _ in range(10)})
+# The state of a thread is in the memory arena of the thread that starts it.
+with ThreadPoolExecutor() as outer, ThreadPoolExecutor() as inner:
+    outer.submit(inner.submit, fork).result().result()
 """
     assert in_host(request, code) == "{'done'}\n"
