@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Collection, Iterator
 from collections.abc import Set as AbstractSet
 from itertools import chain
-from typing import Literal
+from types import SimpleNamespace
+from typing import Literal, NoReturn
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from raft.replica.check.attributes import attributes
 from raft.replica.check.leaves import NONE
@@ -48,6 +51,34 @@ def surveys(
 def checksums(found: Surveys) -> Checksums:
     """Return the checksum of each attribute that has data."""
     return {name: it.checksum for name, it in found.items() if it.checksum != NONE}
+
+
+class _PlainPickler(pickle.Pickler):
+    """Takes only the exact built-in types, so it runs none of the application's code."""
+
+    def reducer_override(self, _: object) -> NoReturn:
+        raise ValueError
+
+
+def exact_checksum(value: object) -> int | None:
+    """Return a checksum of both data and form, or None unless `value` has only built-in types.
+
+    That takes a quarter of the time of a `Survey`. Nothing ever loads the pickle.
+    """
+    found = 0
+
+    def write(content: bytes) -> None:
+        nonlocal found
+        found = crc32(content, found)
+
+    pickler = _PlainPickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
+    # Without a memo it needs no memory, and shared values equal their copies. A cycle is an error.
+    pickler.fast = True
+    try:
+        pickler.dump(value)
+    except (ValueError, RecursionError):
+        return None
+    return found
 
 
 def differing(one: Checksums, other: Checksums) -> set[str]:

@@ -28,7 +28,7 @@ SKIPPED: Final = (NONE,)
 """The mark of an object that is not compared."""
 
 _EMPTY: Final = NONE + 1
-_BOOLS: Final = {False: NONE + 2, True: NONE + 3}
+_BOOLS: Final = {False: 0x2FA1_5E17, True: 0x17E5_E0D3}
 _LARGEST: Final = 1 << 60
 """Python hashes a larger number modulo a prime."""
 

@@ -20,7 +20,7 @@ from collections.abc import Set as AbstractSet
 from enum import Enum
 from functools import partial, reduce
 from itertools import chain, compress, islice, repeat
-from operator import iadd, is_not, itemgetter, mul, or_
+from operator import iadd, is_not, itemgetter, mul, or_, xor
 from typing import Any, Final, NamedTuple
 
 from attrs import Factory, define
@@ -52,10 +52,9 @@ _WIDEST_ROW: Final = 64
 _SEQUENCES: Final = list, tuple, deque
 _SETS: Final = set, frozenset
 _FLAT: Final = ATOMS | {Unset}
-_SKIPPED_KEY: Final = hash(SKIPPED)
 
-Pair = tuple[int, Any] | None
-"""The hash of a key's mark, and the mark of its item. None if they are not compared."""
+Pair = tuple[Any, Any] | None
+"""The marks of a key and of its item. None if they are not compared."""
 
 
 @define
@@ -257,7 +256,7 @@ class Survey:
         found: Iterable[Iterable[Any]]
         if _is_table(sizes):
             # The items at one position tend to have one type.
-            cells = _joined(rows)
+            cells: Batch = reduce(iadd, rows, [])
             columns = (self._marks(at, cells[it :: sizes[0]], paths) for it in range(sizes[0]))
             found = zip(*columns, strict=True)
         elif max(sizes) <= _BATCH:
@@ -279,14 +278,14 @@ class Survey:
         return self._of_dicts(at, "default", dicts, paths, place)
 
     def _of_dicts(self, at: _At, tag: str, dicts: Batch, paths: Batch, place: Place) -> Batch:
-        sizes = list(map(len, dicts))
-        if _is_table(sizes) and (names := _shared_keys(dicts)):
+        if names := _shared_keys(dicts):
             self.places[at.place + KEYS].types["str"] += len(names) * len(dicts)
             columns = {}
             for name, key in zip(names, leaves.marks(str, names, self._is_portable), strict=True):
                 word, items = name if name in self._words else None, map(itemgetter(name), dicts)
-                columns[hash(key)] = self._at_keys(at, word, list(items), paths, [key] * len(dicts))
+                columns[key] = self._at_keys(at, word, list(items), paths, [key] * len(dicts))
             return self._of_table(tag, place, columns, len(dicts))
+        sizes = list(map(len, dicts))
         repeated = chain.from_iterable(map(repeat, paths, sizes))
         rows = map(type(dicts[0]).values, dicts)
         batches = (_batches(chain.from_iterable(each)) for each in (dicts, rows))
@@ -300,17 +299,17 @@ class Survey:
             words = [it if type(it) is str and it in self._words else None for it in keys]
         own_paths = list(islice(paths, len(keys)))
         found = _by_group(words, partial(self._at_keys, at), items, own_paths, marks)
-        pairs = zip(map(hash, marks), found, strict=True)
+        pairs = zip(marks, found, strict=True)
         return _compared(pairs) if self._has_skipped else pairs
 
-    def _of_table(self, tag: str, place: Place, columns: dict[int, Batch], count: int) -> Batch:
-        """Return what `_of_pairs` gives for each row. The keys of `columns` are hashes."""
+    def _of_table(self, tag: str, place: Place, columns: dict[Any, Batch], count: int) -> Batch:
+        """Return what `_of_pairs` gives for each row. The keys of `columns` are marks."""
         is_whole = not (self._has_skipped and any(SKIPPED in each for each in columns.values()))
         if is_whole and len(columns) < _WIDEST_ROW:
             place.order += count * hash(tuple(columns))
-            keys = list(columns) if tag == "ordered" else sorted(columns)
-            head = repeat(hash((crc_of(tag), *keys)), count)
-            return list(map(hash, zip(head, *map(columns.__getitem__, keys), strict=True)))
+            keys = list(columns) if tag == "ordered" else sorted(columns, key=hash)
+            heads = repeat(_head(tag, keys), count)
+            return list(map(hash, zip(heads, *map(columns.__getitem__, keys), strict=True)))
         rows = (zip(columns, row, strict=True) for row in zip(*columns.values(), strict=True))
         return [_of_pairs(tag, place, _compared(each)) for each in rows]
 
@@ -441,15 +440,13 @@ def _is_table(sizes: list[int]) -> bool:
     return 0 < sizes[0] < min(len(sizes), _WIDEST_ROW) and sizes.count(sizes[0]) == len(sizes)
 
 
-def _joined(rows: Batch) -> Batch:
-    return reduce(iadd, rows, [])
-
-
 def _shared_keys(dicts: Batch) -> Batch:
-    """Return the keys of the dicts if all have the same strings in the same order, or nothing."""
-    names = list(dicts[0])
-    is_shared = {str}.issuperset(map(type, names))
-    return names if is_shared and _joined(dicts) == names * len(dicts) else []
+    """Return the keys of many small dicts that have the same strings in one order, or nothing."""
+    if not _is_table([len(dicts[0])] * len(dicts)) or set(map(type, dicts[0])) != {str}:
+        return []
+    # No dict has a key twice, so equal lists mean that each dict has all the keys.
+    wanted = (names := list(dicts[0])) * len(dicts)
+    return names if list(islice(chain.from_iterable(dicts), len(wanted) + 1)) == wanted else []
 
 
 def _of_sequence(marks: Iterable[Any]) -> int:
@@ -460,7 +457,7 @@ def _of_sequence(marks: Iterable[Any]) -> int:
 
 def _compared(pairs: Iterable[Any]) -> list[Pair]:
     """Replace each pair that has an object of the process by None."""
-    return [None if each[1] is SKIPPED or each[0] == _SKIPPED_KEY else each for each in pairs]
+    return [None if SKIPPED in each else each for each in pairs]
 
 
 def _of_pairs(tag: str, place: Place, pairs: Iterable[Pair]) -> int:
@@ -468,17 +465,20 @@ def _of_pairs(tag: str, place: Place, pairs: Iterable[Pair]) -> int:
     first = list(islice(rest := filter(None, pairs), _WIDEST_ROW))
     if len(first) < _WIDEST_ROW:
         place.order += hash(tuple(map(itemgetter(0), first)))
-        keys, marks = (
-            zip(*first if tag == "ordered" else sorted(first), strict=True) if first else ((), ())
-        )
-        return hash((hash((crc_of(tag), *keys)), *marks))
-    total = order = 0
-    hashes = map(hash, chain(first, rest))
-    for batch in _batches(hashes):
-        total += sum(map(mul, batch, batch))
-        order = hash((order, *batch))
+        if tag != "ordered":
+            # Keys that are objects may have equal marks.
+            first.sort(key=lambda pair: (hash(pair[0]), hash(pair)))
+        return hash((_head(tag, map(itemgetter(0), first)), *map(itemgetter(1), first)))
+    size = mixed = order = 0
+    for batch in _batches(map(hash, chain(first, rest))):
+        size, mixed, order = size + len(batch), reduce(xor, batch, mixed), hash((order, *batch))
     place.order += order
-    return hash((crc_of(tag), order if tag == "ordered" else total))
+    return hash((crc_of(tag), size, order if tag == "ordered" else mixed))
+
+
+def _head(tag: str, keys: Iterable[Any]) -> int:
+    # A number of up to 30 bits is quicker to hash again.
+    return hash((crc_of(tag), *keys)) >> 34
 
 
 def _in_slices(array: Sequence[Any]) -> Iterator[Any]:
