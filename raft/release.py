@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 VERSION: Final = "0.12.0"
-OLDEST: Final = "0.11"
+OLDEST: Final = "0.12"
 """The oldest release whose nodes this one talks to."""
 
 

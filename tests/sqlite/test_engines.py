@@ -9,7 +9,6 @@ import pytest
 
 from raft.errors import ConfigurationAbandoned, NotAppended, RaftError, Timeout
 from raft.machines.sqlite import SQLiteDatabase
-from raft.node.reports import Reports
 from raft.testing.cluster.world import Outcome
 from tests.node.deployment import Deployment
 from tests.node.members.test_newcomers import Growing, adding
@@ -134,29 +133,6 @@ def test_an_operator_can_do_without_that_voter(shop):
     shop.advance(10)
     shop.upgrade(former)
     shop.check([[number, New.engine]])
-
-
-def test_a_paused_leader_makes_way_for_a_voter_of_0_11(shop, monkeypatch):
-    id, send = shop.follower, Reports.send
-
-    def send_as_0_11_unless_upgraded(self, report):
-        """The reports of txraft 0.11 have no part about the engine."""
-        if self.context.id != id:
-            self.engine = None
-        send(self, report)
-
-    monkeypatch.setattr(Reports, "send", send_as_0_11_unless_upgraded)
-    shop.upgrade(id)
-    rows = [shop.add()]
-    shop.advance(5)
-    assert shop.paused() == [id]
-    shop.run(shop.nodes[shop.leader].transfer_leadership(id))
-    assert shop.leader == id
-    # Without the voters' progress, it would refuse all writes for over a second.
-    shop.advance(0.5)
-    assert shop.leader != id
-    rows.append(shop.add())
-    assert shop.read(ROWS)["rows"] == rows == [[0, Old.engine], [1, Old.engine]]
 
 
 @pytest.mark.parametrize("seed", ci_and_deep(range(40), 1))

@@ -32,7 +32,7 @@ from raft.transport.peer.network import PeerLimits
 from raft.transport.peer.outgoing import FRAGMENT_BYTES, Outgoing
 
 IDENTITY = Identity("cluster", "a", "i-a")
-HANDSHAKE = Handshake(1, "cluster", "b", "i-b", release="0.11.0")
+HANDSHAKE = Handshake(1, "cluster", "b", "i-b", release="0.12.0")
 
 
 def append(sequence: int, prev_log_index: int = 7, term: int = 3) -> m.AppendEntries:
@@ -686,7 +686,7 @@ def test_members_from_before_a_recovery_are_refused_in_both_directions(
     ours: str, theirs: str, said: str | None
 ) -> None:
     """M7, M9: they had votes and entries that the recovered cluster knows nothing of."""
-    handshake = Handshake(1, theirs, "b", "i-b", release="0.11.0")
+    handshake = Handshake(1, theirs, "b", "i-b", release="0.12.0")
     found = rejection_reason(evolve(IDENTITY, cluster_id=ours), handshake, "peer")
     assert found is None if said is None else str(found).startswith(said)
 

@@ -177,14 +177,11 @@ class Engines:
 
     def _needs_no_report(self, leader: str) -> bool:
         """Return whether `leader` has nothing to tell, or will never tell this node."""
-        report = self.reports.newest.get(leader, NodeReport())
         return (
             leader == self.context.id
             or self._is_bootstrapping
             or not self.context.settings.reports
             or not getattr(self.reports.network.handshake_of(leader), "reports", True)
-            # The reports of txraft 0.11 have no part about the engine.
-            or (report.role == "leader" and report.engine is None)
         )
 
     def _update(self) -> None:
@@ -229,7 +226,7 @@ class Engines:
             self._is_exempt &= context.settings.allow_other_sqlite
             self._successors = ()
         elif self.is_paused:
-            self._lead_paused(leader)
+            self._lead_paused()
         elif self._is_unsure or context.replica.last_applied < leader.first_index:
             pass
         else:
@@ -262,28 +259,22 @@ class Engines:
     def _refuse_commands(self, leader: Leader | None) -> None:
         cause = ""
         if leader is not None and self.is_paused:
-            absent = [id for id, it in self._applied_by_voters(leader).items() if it is None]
+            absent = [id for id, it in self._applied_by_voters().items() if it is None]
             cause = self.cause() + f"; {', '.join(absent)} may have run them" * bool(absent)
         elif self._successors:
             engine = self._engine_of(self._successors[0])
             cause = f"the cluster is switching from {self.own} to {engine}"
         self.pending.command_refusal = cause
 
-    def _applied_by_voters(self, leader: Leader) -> dict[str, int | None]:
+    def _applied_by_voters(self) -> dict[str, int | None]:
         """Return how far each other voter has applied, or None without a report of this term."""
         server = self.context.server
         voters = (server.configuration.voters | server.configuration.outgoing) - {server.id}
-        found: dict[str, int | None] = {}
-        for id in sorted(voters):
-            report, engine = self.reports.newest.get(id), self._report_of(id)
-            found[id] = engine.last_applied if engine else None
-            # A report of txraft 0.11 names no term, so it must be younger than the election.
-            if report and report.engine is None and self.reports.heard_at(id) > leader.elected_at:
-                found[id] = report.last_applied
-        return found
+        reports = {id: self._report_of(id) for id in sorted(voters)}
+        return {id: report.last_applied if report else None for id, report in reports.items()}
 
-    def _lead_paused(self, leader: Leader) -> None:
-        applied = self._applied_by_voters(leader)
+    def _lead_paused(self) -> None:
+        applied = self._applied_by_voters()
         best = max(applied, key=lambda id: applied[id] or 0, default="")
         if (applied.get(best) or 0) > self.context.replica.last_applied:
             self._transfer(best)
