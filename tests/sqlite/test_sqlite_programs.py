@@ -11,7 +11,7 @@ import pytest
 
 from raft.errors import BadCommand, CommandError
 from raft.machines.sqlite import SQLiteDatabase
-from raft.sqlite.cli.run import _without_transaction, is_query
+from raft.sqlite.cli.run import _without_transactions, is_query
 from raft.sqlite.cli.scripts import statements
 from tests.node.deployment import Deployment
 from tests.sqlite.sqlite_programs import PROGRAMS, SHOP
@@ -47,7 +47,7 @@ class Connection:
         return SimpleNamespace(rowcount=sum(each["rowcount"] for each in found))
 
     def executescript(self, script):
-        found = _without_transaction([each.sql for each in statements(iter([script]))])
+        found = _without_transactions([each.sql for each in statements(iter([script]))])
         self._cluster.write(["many", [[each] for each in found]])
 
 
