@@ -116,12 +116,12 @@ async def started(nodes, machine, *commands, **changes):
     return node
 
 
-async def restarted(nodes, machine):
+async def restarted(nodes, machine, **changes):
     former = nodes.all["a"]
     ports = nodes.fixed(former)
     await former.stopService()
     del nodes.all["a"]
-    return nodes.start("a", machine, **ports)
+    return nodes.start("a", machine, **ports, **changes)
 
 
 def problems(node):
@@ -254,8 +254,13 @@ async def test_an_operator_accepts_the_loss_for_one_snapshot(nodes):
     assert "back self.calls" in str(await outcome(node.take_snapshot()))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("way_out", ["accept", "correct"])
 @pytest_twisted.ensureDeferred
-async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch):
+async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch, way_out):
+    class Corrected(Forgets):
+        transient_attributes = ("calls",)
+
     def disk_usage(_):
         used = sum(each.stat().st_size for each in (nodes.path / "a").glob("*.wal"))
         return SimpleNamespace(total=total_bytes, free=total_bytes - used)
@@ -271,8 +276,11 @@ async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch):
     assert disk_usage(None).free >= node.status()["log_bytes"] // 2 > 1 << 20
     await until(lambda: {"disk-full", "snapshot-doubt"} <= set(problems(node)))
     (problem,) = (each for each in node.status()["problems"] if each["kind"] == "disk-full")
-    assert (await command(nodes, node, *problem["remedy"][-1]["run"].split()[1:])).code == 0
-    await until(lambda: not node.status()["storage_full"])
+    if way_out == "accept":
+        assert (await command(nodes, node, *problem["remedy"][-1]["run"].split()[1:])).code == 0
+    else:
+        node = await restarted(nodes, Corrected(), segment_size_bytes=1 << 20)
+    await until(lambda: node.status()["snapshot_index"] and not node.status()["storage_full"])
     await node.write("a")
 
 
