@@ -1,6 +1,7 @@
 """The history of enums in a backup protects its jobs, and a backup without a history opens.
 
-`make` has written `enums-1.backup`, and with txraft 0.12 `enums-0.backup`. Never write them again.
+`make` has written `enums-1.backup`, and with txraft 0.12 `enums-0.backup`, and
+`make_restored` has written `enums-restored.backup`. Never write them again.
 """
 
 from pathlib import Path
@@ -42,6 +43,13 @@ def make(path):
         cluster.run(cluster.client().backup(path))
 
 
+def make_restored(path):
+    """Save a state that was restored, and whose migration is still due."""
+    with InProcessCluster(migrating("", ""), nodes=1, upgrades="manual") as cluster:
+        restore(cluster, 1)
+        cluster.run(cluster.client().backup(path))
+
+
 def restore(cluster, number):
     cluster.run(cluster.client().restore(str(Path(__file__).with_name(f"enums-{number}.backup"))))
     cluster.advance(1)
@@ -62,7 +70,7 @@ def test_a_backup_whose_job_would_be_misread_is_refused(number, old, new):
         restore(cluster, number)
 
 
-@pytest.mark.parametrize("number", [0, 1])
+@pytest.mark.parametrize("number", [0, 1, "restored"])
 def test_a_backup_opens_and_has_a_history_afterwards(number):
     with InProcessCluster(load(SOURCE).App, nodes=1) as cluster:
         restore(cluster, number)

@@ -146,3 +146,7 @@ def test_the_name_of_the_cluster_is_read():
 def test_a_backup_has_the_name_of_its_cluster():
     found = verify(str(Path(__file__).with_name("named-1.backup")))
     assert (found.meta.cluster, found.meta.server_id) == ("orders", "node1")
+
+
+def test_a_backup_says_that_its_node_encrypts():
+    assert verify(str(Path(__file__).with_name("encrypts-1.backup"))).meta.encrypts

@@ -3,13 +3,17 @@
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
 from raft.objects import BlockingProxy
-from raft.objects.release.conditions import Condition
+from raft.objects.release.changes import Changes
+from raft.objects.release.conditions import UNKNOWN_CONSTRAINTS, Condition
+from raft.objects.release.description import read
+from raft.objects.release.plan import report_on
 from raft.testing import InProcessCluster
 from tests.objects.release import test_edits as edits
-from tests.objects.release.deploys import FAILURES, checked
+from tests.objects.release.deploys import FAILURES, checked, described
 from tests.objects.release.shop import keywords, method, migration, shop
 
 pytestmark = pytest.mark.slow
@@ -224,6 +228,19 @@ CHANGES = [
         "deploy(); new.place(2, order(New)) / with fails('Sms'): New.worker.drain(cluster)",
         *edits.SMS,
     ),
+    statement(
+        "may describe another service: this class lacks its orders and visits",
+        "with fails('orders'): deploy()",
+        *("orders", "parcels", "visits", "calls"),
+    ),
+    statement(
+        "If it is now tidy(), a deploy or a rollback can miss or repeat a run",
+        "timer_count(); cluster.crash('n1'); cluster.advance(7200); deploy() / "
+        "cluster.restart('n1'); cluster.until(lambda: cluster.leader) / "
+        "timer_count(); assert new.runs() == 0",
+        *("def sweep", "def tidy"),
+        before=(*SWEEP, *RUNS),
+    ),
 ]
 CONDITIONS = {
     Condition.NOT_STORED_YET: statement(
@@ -368,6 +385,30 @@ PLANS = [
         "assert cluster.nodes[cluster.leader].replica.machine.orphaned_commands() == ['ring']",
         *method("@command", "def ring(self) -> None: self.start_timer('ring', 999, self.ring)"),
     ),
+    statement(
+        "The timer of a new schedule ends by itself",
+        "deploy(); assert timer_count() == 2; roll_back(); assert timer_count() == 1",
+        *SWEEP,
+    ),
+    statement(
+        "no handler uses what is new in total()",
+        "with fails('no query total'): New.worker.drain(cluster); new.total() / "
+        "deploy(); assert new.total() == 7",
+        *(*edits.NEW_QUERY, *edits.SMS, *edits.SMS_HANDLER),
+    ),
+    statement(
+        "Older workers do not call count()",
+        "old.count(Filter()); deploy() / with fails('no query count'): old.count(Filter())",
+        *edits.NO_COUNT,
+        *('self.enqueue("mail", Sms(1))', "pass", *edits.SMS_HANDLER[::-1]),
+        before=(*edits.SMS, *edits.SMS_HANDLER),
+    ),
+    statement(
+        "can also read the pending jobs of releases before the previous one",
+        "cluster.deploy(shop('to: str\\n', 'to: str\\n    cc: int = 1\\n').App) / "
+        "old.place(2, order(Old)); roll_back() / with fails('cc'): deploy()",
+        *("to: str\n", "to: str\n    cc: str = ''\n"),
+    ),
 ]
 STATEMENTS = [*CHANGES, *CONDITIONS.values(), *PLANS]
 
@@ -395,3 +436,13 @@ def test_a_statement_comes_true(says, script, changes, before, logged_errors):
 def test_a_misread_value_is_not_called_a_failure():
     report = checked(shop(*edits.LEVEL), shop(*edits.LEVEL, *LEVELS))
     assert (report.verdict, "fail" in str(report.changes)) == ("unsafe", False)
+
+
+def test_a_description_of_format_1_hides_a_constraint_that_then_refuses_a_row():
+    old, new = shop(*edits.SHORT), shop(*edits.SHORT, "=4", "=2")
+    earlier = read(replace(described(old)[0], format=1).text().encode())
+    assert UNKNOWN_CONSTRAINTS in report_on(Changes(earlier, *described(new))).conditions
+    with InProcessCluster(old.App, nodes=1) as cluster:
+        Scene(cluster, old, new).play(
+            "deploy() / with fails('at most 2'): old.place(2, order(Old))"
+        )
