@@ -54,6 +54,8 @@ def queries(rng):
 
 @implementer(IStateMachine)
 class Store:
+    unordered_attributes = ("counts", "accounts", "orders", "hosts")
+
     def __init__(self):
         self.counts, self.accounts, self.orders, self.hosts = {}, {}, {}, {}
         self.last_order = 0

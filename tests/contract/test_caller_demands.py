@@ -190,7 +190,7 @@ def test_an_enum_member_is_inserted_in_the_middle():
     before, after = enum.Enum("State", "NEW PAID"), enum.Enum("State", "NEW HELD PAID")
     with InProcessCluster(shop := shop_of(before), nodes=1) as cluster:
         proxy_of(shop, cluster).place(before.PAID)
-        with pytest.raises(errors.BadConfiguration, match="PAID had the value 2"):
+        with pytest.raises(errors.BadConfiguration, match="has the value 2, which means PAID"):
             cluster.deploy(shop_of(after))
 
 
