@@ -94,7 +94,7 @@ def test_the_blank_fields_are_read(monkeypatch):
 @pytest.mark.parametrize("is_same_code", [False, True])
 def test_the_verdict_of_a_failed_check_is_read(is_same_code):
     line = Path(__file__).with_name("kept-log-1.json").read_text()
-    directory = SimpleNamespace(read_marker={"kept-log": line}.get)
+    directory = SimpleNamespace(path="data", read_marker={"kept-log": line}.get)
     kept = KeptLog.read(directory, json.loads(line)[0] if is_same_code else "other", 0)
     assert (kept.needs_snapshot, "back self.calls" in kept.error) == (True, is_same_code)
 

@@ -75,8 +75,11 @@ class Filled:
     def note_snapshot(self, index: int, verdict: Verdict | None) -> None:
         """Record the snapshot that is about to replace the log, and with it all earlier data."""
         checked = verdict or Verdict()
-        columns = checked.columns
-        self._write(_Content(index, self.code, checked.filled, columns, self.code, columns))
+        content = _Content(index, self.code, checked.filled, checked.columns)
+        # Only a count finds the blank fields, so the last count of this code stays on record.
+        if (before := self._read()).later_code == self.code:
+            content.later_code, content.later_columns = self.code, before.later_columns
+        self._write(content)
 
     def note_state(self, columns: Columns | None) -> None:
         """Record the columns of a state that also has the commands after the newest snapshot."""

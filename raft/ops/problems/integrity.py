@@ -133,7 +133,7 @@ def _snapshot_doubt(_: Status, member: MemberStatus) -> Iterator[Problem]:
         yield SNAPSHOT_DOUBT.at(
             member.id,
             f"{doubt}. The node keeps its log, which has {mib:,.1f} MiB, and refuses writes once "
-            "its disk has space only for a snapshot. Its backups have the same fault.",
+            "its disk is full. Its backups have the same fault.",
             ("Correct the class, and deploy it. Nothing is lost until then.", ""),
             (
                 "If you can do without that data, compact the log once. The data is then lost:",

@@ -33,8 +33,8 @@ ATOMS: Final = frozenset({type(None), bool, int, float, str, bytes})
 CONTAINERS: Final = (dict, list, set, deque, bytearray)
 
 _OF_PROCESS: Final = frozenset(
-    "_thread asyncio concurrent logging multiprocessing opentelemetry prometheus_client queue raft "
-    "socket ssl structlog tempfile threading twisted weakref zope "
+    "_thread asyncio concurrent contextlib logging multiprocessing opentelemetry prometheus_client "
+    "queue raft socket ssl structlog tempfile threading twisted weakref zope "
     "aiohttp aiokafka asyncpg boto3 botocore django fastapi flask http httpcore httpx kafka klein "
     "loguru MySQLdb pika psycopg psycopg2 psycopg_pool pymongo pymysql redis requests sqlalchemy "
     "starlette urllib3".split()

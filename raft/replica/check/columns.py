@@ -121,11 +121,6 @@ def columns_in(found: Surveys, machine: object, outside: Collection[str]) -> Col
         blank.update(at for at, it in survey.places.items() if it.is_blank and at in by_name)
         for (place, _), record in survey.records.items():
             transient.update(f"{place}.{each}" for each in _not_stored(record) if place in by_name)
-    # A flag in the body of the class is a setting, such as `compare_snapshots = False`.
-    own = own_fields(machine)
-    blank -= {
-        f"self.{at}" for at, it in attributes(machine).items() if it is False and at not in own
-    }
     keys = frozenset(word for each in found.values() for word in each.used_words)
     return Columns(by_name, keys, frozenset(transient), {}, frozenset(blank))
 
@@ -154,6 +149,16 @@ def only_saved(found: Columns, machine: object) -> Columns:
     unsaved = [f"self.{name}" for name in filled if not is_saved(machine, name)]
     by_name = {at: _EMPTY if _is_below(at, unsaved) else it for at, it in found.by_name.items()}
     return msgspec.structs.replace(found, by_name=by_name, transient=found.transient.union(unsaved))
+
+
+def only_saved_blanks(found: Columns, machine: object) -> frozenset[str]:
+    """Return the `blank` fields without settings and caches. It damages the state machine too."""
+    own, values = own_fields(machine), attributes(machine)
+    # A trial would make an attribute of the class an own one, which `vars(self)` then has.
+    settings = {at for at in values.keys() - own if type(values[at]) in (bool, tuple, frozenset)}
+    names = (name for name in values if f"self.{name}" in found.blank)
+    unsaved = (name for name in names if name in settings or not is_saved(machine, name))
+    return found.blank - {f"self.{name}" for name in unsaved}
 
 
 def _is_below(name: str, places: Iterable[str]) -> bool:

@@ -5,13 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection
 from contextlib import suppress
-from copy import deepcopy
 from enum import Enum
-from itertools import count
 from types import SimpleNamespace
 from typing import Any, Final
-
-import msgspec
 
 from raft.replica.check.attributes import (
     ATOMS,
@@ -25,6 +21,7 @@ from raft.replica.check.attributes import (
     own_classes,
     own_fields,
 )
+from raft.replica.check.leaves import copy_of, is_iterator
 
 _COPIED: Final = frozenset(
     "_io.BytesIO _io.StringIO array.array numpy.ndarray random.Random".split()
@@ -68,7 +65,7 @@ class FirstState:
                 return items
         if _can_be_copied(kind):
             with suppress(Exception):
-                self._copies[id(value)] = _copy(value)
+                self._copies[id(value)] = copy_of(value)
                 self._saved[id(value)] = value, None
         elif kind is SimpleNamespace or (
             has_only_fields(kind) and not issubclass(kind, Enum) and not is_of_process(kind)
@@ -115,7 +112,7 @@ class FirstState:
             container.update(content)
 
     def _first(self, value: object) -> Any:
-        return _copy(self._copies[id(value)]) if id(value) in self._copies else value
+        return copy_of(self._copies[id(value)]) if id(value) in self._copies else value
 
     def _set(self, owner: Any, now: dict[str, Any], first: dict[str, Any], base: Any) -> None:
         """Reset the attributes, except for what the application has given it after the start."""
@@ -132,17 +129,8 @@ class FirstState:
 
 def _can_be_copied(kind: Any) -> bool:
     """Return whether a class is known to be safe to copy, as are Python's iterators and hashes."""
-    if kind.__module__ in ("builtins", "itertools"):
-        return hasattr(kind, "__next__")
     is_hash = kind.__module__ in ("_hashlib", "_blake2")
-    return is_hash or f"{kind.__module__}.{kind.__name__}" in _COPIED
-
-
-def _copy(value: Any) -> object:
-    if type(value) is count:
-        # From Python 3.14 on, only its `repr` tells its position, as in "count(5, 2)".
-        return count(*msgspec.json.decode(f"[{repr(value)[6:-1]}]"))
-    return value.copy() if hasattr(type(value), "hexdigest") else deepcopy(value)
+    return is_hash or is_iterator(kind) or f"{kind.__module__}.{kind.__name__}" in _COPIED
 
 
 def _is_registry(value: Any) -> bool:

@@ -6,18 +6,17 @@ import copyreg
 import math
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
-from io import IOBase
-from itertools import count, repeat
+from itertools import count, islice, repeat
 from operator import attrgetter, methodcaller
 from types import EllipsisType
 from typing import Any, Final
 
+import msgspec
 from zlib_ng.zlib_ng import crc32
-
-from raft.replica.check.attributes import is_of_process
 
 Batch = list[Any]
 
@@ -32,6 +31,7 @@ _BOOLS: Final = {False: 0x2FA1_5E17, True: 0x17E5_E0D3}
 _LARGEST: Final = 1 << 60
 """Python hashes a larger number modulo a prime."""
 
+_COMPARED_ITEMS: Final = 100
 _EPOCHS: Final = datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC)  # noqa: DTZ001
 
 
@@ -105,14 +105,30 @@ def notation(kind: type, values: Batch) -> int:
         # A look-up in a `defaultdict` may have added a zero.
         return sum(map(hash, map(str, filter(None, values))))
     if kind is datetime:
-        return sum(map(hash, map(str, map(attrgetter("tzinfo"), values))))
+        names = map(getattr, map(attrgetter("tzinfo"), values), repeat("key"), repeat(""))
+        return sum(map(hash, zip(map(datetime.utcoffset, values), names, strict=True)))
     return 0
 
 
 def is_iterator(kind: type) -> bool:
-    """Return whether the objects of a class have a position that may be state, unlike a file."""
-    is_handle = issubclass(kind, IOBase | sqlite3.Cursor) or is_of_process(kind)
-    return hasattr(kind, "__next__") and not is_handle
+    """Return whether `kind` is a generator, or another of Python's own iterators.
+
+    The objects of libraries that have `__next__` are mostly helpers, such as files and parsers.
+    """
+    return kind.__module__ in ("builtins", "itertools") and hasattr(kind, "__next__")
+
+
+def copy_of(value: Any) -> Any:
+    """Return a deep copy, also of a count and of a running hash."""
+    if type(value) is count:
+        # From Python 3.14 on, only its `repr` tells its position, as in "count(5, 2)".
+        return count(*msgspec.json.decode(f"[{repr(value)[6:-1]}]"))
+    return value.copy() if hasattr(type(value), "hexdigest") else deepcopy(value)
+
+
+def _next_items(iterator: Iterable[Any]) -> tuple[None, Batch]:
+    """Two iterators at one position may be built differently, so only their items count."""
+    return None, list(islice(copy_of(iterator), _COMPARED_ITEMS))
 
 
 def contents(kind: Any, values: Batch) -> list[Sequence[Any] | None]:
@@ -120,9 +136,8 @@ def contents(kind: Any, values: Batch) -> list[Sequence[Any] | None]:
     read: Callable[[Any], Any]
     if issubclass(kind, sqlite3.Connection):
         read = _rows
-    elif kind is count:
-        # From Python 3.14 on, it cannot be pickled.
-        read = repr
+    elif is_iterator(kind):
+        read = _next_items
     elif hasattr(kind, "hexdigest"):
         read = methodcaller("hexdigest")
     else:

@@ -45,7 +45,7 @@ DEEPEST_COLUMN: Final = 8
 """A deeper container counts as one value of its column, which bounds the number of columns."""
 
 _DEEPEST_BATCH: Final = 40
-"""A deeper value may be part of a cycle, so the walk begins again with one container at a time."""
+"""From this depth on, the walk looks for cycles."""
 
 _BATCH: Final = 2048
 _WIDEST_ROW: Final = 64
@@ -106,7 +106,7 @@ class _At(NamedTuple):
 
 
 class _MayHaveCycle(Exception):
-    """Ends a walk in batches."""
+    """A container is within its own batch. Only a walk of one at a time can tell a cycle."""
 
 
 class Survey:
@@ -139,17 +139,17 @@ class Survey:
         self._root, self._machine, self._words = place, machine, words
         self._is_portable = is_portable
         try:
-            self._read(value, None)
+            self._read(value, is_in_batches=True)
         except _MayHaveCycle:
-            self._read(value, set())
+            self._read(value, is_in_batches=False)
 
-    def _read(self, value: object, open_ids: set[int] | None) -> None:
+    def _read(self, value: object, is_in_batches: bool) -> None:
         self.places = defaultdict[str, Place](Place)
         self.skipped: dict[str, type] = {}
         self.records: dict[tuple[str, type], object] = {}
         self.used_words: set[str] = set()
         self.is_cyclic = self._has_skipped = False
-        self._open_ids = open_ids
+        self._is_in_batches, self._open_ids = is_in_batches, set[int]()
         self._seen = defaultdict[str, dict[int, object]](dict)
         self._waiting = defaultdict[str, Batch](list)
         [mark], linked = self._marks(_At(self._root), [value], self._no_paths(1)), set[int]()
@@ -206,10 +206,15 @@ class Survey:
         self, read: Callable[..., Batch], at: _At, kind: type, values: Batch, paths: Batch
     ) -> Batch:
         """Let `read` return the marks of some values, but end at a cycle."""
-        if (open_ids := self._open_ids) is None:
-            if at.depth > _DEEPEST_BATCH:
+        open_ids = self._open_ids
+        if self._is_in_batches:
+            ids = set(map(id, values)) if at.depth > _DEEPEST_BATCH else set()
+            if not ids.isdisjoint(open_ids):
                 raise _MayHaveCycle
-            return read(at, kind, values, paths)
+            open_ids |= ids
+            found = read(at, kind, values, paths)
+            open_ids -= ids
+            return found
         marks: Batch = []
         for number, each in enumerate(values):
             if id(each) in open_ids:

@@ -4,6 +4,7 @@ import json
 import shutil
 import threading
 import time
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -262,18 +263,23 @@ async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch, wa
         transient_attributes = ("calls",)
 
     def disk_usage(_):
-        used = sum(each.stat().st_size for each in (nodes.path / "a").glob("*.wal"))
+        used = 0
+        for each in [*(nodes.path / "a").glob("*.wal"), nodes.path / "a/kept-room"]:
+            with suppress(FileNotFoundError):
+                used += each.stat().st_size
         return SimpleNamespace(total=total_bytes, free=total_bytes - used)
 
-    total_bytes = 8 << 20
+    total_bytes = 12 << 20
     monkeypatch.setattr(shutil, "disk_usage", disk_usage)
     node = await started(nodes, Forgets(), "a", segment_size_bytes=1 << 20)
     await outcome(node.take_snapshot())
-    for _ in range(80):
+    for _ in range(120):
         if isinstance(await outcome(node.write("a" * 100_000)), StorageFull):
             break
     assert node.status()["storage_full"]
-    assert disk_usage(None).free >= node.status()["log_bytes"] // 2 > 1 << 20
+    await until(lambda: (nodes.path / "a/kept-room").exists())
+    room_bytes = disk_usage(None).free + (nodes.path / "a/kept-room").stat().st_size
+    assert room_bytes >= node.status()["log_bytes"] // 2 > 1 << 20
     await until(lambda: {"disk-full", "snapshot-doubt"} <= set(problems(node)))
     (problem,) = (each for each in node.status()["problems"] if each["kind"] == "disk-full")
     if way_out == "accept":
@@ -282,6 +288,8 @@ async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch, wa
         node = await restarted(nodes, Corrected(), segment_size_bytes=1 << 20)
     await until(lambda: node.status()["snapshot_index"] and not node.status()["storage_full"])
     await node.write("a")
+    # The class that is not corrected will need the space again.
+    await until(lambda: (nodes.path / "a/kept-room").exists() is (way_out == "accept"))
 
 
 @pytest.mark.parametrize("machine", [Counts, Forgets])
@@ -590,10 +598,18 @@ async def test_a_field_that_was_blank_at_the_last_count_is_protected_after_a_cra
     class GetsPhonesLater(KeepsPhones):
         apply = Counts.apply
 
+        def __init__(self):
+            super().__init__()
+            self.is_verbose = False
+
+        def snapshot(self):
+            return [json.dumps({"rows": self.rows, "phones": self.phones}).encode()]
+
     node = await started(nodes, GetsPhonesLater(), ADA)
+    await until(lambda: (nodes.path / "a/filled").exists())
     await node.take_snapshot()
     if not is_clean:
         monkeypatch.setattr(counting.Counting, "count_at_stop", lambda _: succeed(None))
     node = await restarted(nodes, Counts())
     await node.when_ready()
-    assert ("lacks self.phones" in str(await outcome(node.take_snapshot()))) is not is_clean
+    assert ("lacks self.phones, where" in str(await outcome(node.take_snapshot()))) is not is_clean
