@@ -37,8 +37,16 @@ class Condition(Enum):
     MAY_WRITE = "Each caller of {or} is a proxy that may write."
     NO_TIMER = "No pending timer or pass calls {or}."
     JOBS_HAVE = "Each pending job has {and}, even one that an earlier release has enqueued."
+    NEVER_USED = (
+        "No earlier or rolled-back release has had another member with the value of {or}. "
+        "Otherwise the nodes refuse this code. With --running, this check finds that out."
+    )
 
 
+DELETED_VALUES: Final = (
+    "These values work unless an earlier release has used one for a member that is gone. Only the "
+    "cluster knows that, so add --running to get values that are certain to be free."
+)
 UNKNOWN_CONSTRAINTS: Final = (
     "You have changed no constraint such as max_length. This check cannot tell, because the file "
     "has format 1; describe the deployed release again."

@@ -20,10 +20,12 @@ from raft.objects.base import renamed_in_bases
 from raft.objects.durable.indexes.definition import Definition
 from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.methods.refusals import RefusalType
-from raft.objects.durable.queues.job_classes import enqueued_by
+from raft.objects.durable.queues.job_classes import enqueued_by, root_of
 from raft.objects.durable.rows.declaration import decorated_defaults
 from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.rows.shared_fields import unforwarded
+from raft.objects.durable.schema.enum_values import uses_in
+from raft.objects.durable.schema.styles import styled
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import Store
 from raft.objects.durable.timers.timer_claims import HiddenFields
@@ -65,7 +67,8 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
     operations = sorted(served.operations, key=lambda each: each.stored_name)
     # The names of txraft's own refusals begin with "$".
     refusals = sorted(each for each in served.plan.refusals.items() if each[0][0] != "$")
-    return Description(
+    jobs: dict[str, Converter] = {}
+    found = Description(
         FORMAT,
         served.plan.name,
         kind._version,
@@ -76,11 +79,23 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
         },
         {each.stored_name: _method(each, writer) for each in operations},
         {name: _refusal(each, kind._renamed, writer) for name, each in refusals},
-        _queues(kind, workers, writer),
+        _queues(kind, workers, writer, jobs),
         writer.types,
         dict(_initial_digests(served)),
         [f"{each.__name__}() for version {at}" for at, each in served.plan.migrations.items()],
     )
+    shown = {each.place for each in uses_in(found.roots())}
+    of_jobs = uses_in({at: styled(each.spec(), each) for at, each in jobs.items()})
+    for use in sorted((*served.evolution.enums, *of_jobs), key=lambda each: each.place):
+        if use.place not in shown:
+            found.enums[use.place] = writer.type(_whole_enum(use.spec))
+    return found
+
+
+def _whole_enum(spec: TypeSpec) -> TypeSpec:
+    """Return the enum of a spec with styles, which may be a `Literal` of some members."""
+    values, name = tuple(dict.fromkeys(spec.members.values())), spec.style and spec.style.name
+    return TypeSpec(spec.kind, values=values, members=spec.members, classes=(name or spec.kind,))
 
 
 def _initial_digests(served: Served) -> Iterator[tuple[str, str]]:
@@ -168,18 +183,23 @@ def _refusal(refusal: RefusalType, renamed: Mapping[str, str], writer: _Writer) 
     )
 
 
-def _queues(kind: Any, workers: Sequence[Worker], writer: _Writer) -> dict[str, Queue]:
+def _queues(
+    kind: Any, workers: Sequence[Worker], writer: _Writer, roots: dict[str, Converter]
+) -> dict[str, Queue]:
+    """Describe the queues, and add the converters of their jobs to `roots`."""
     renamed = renamed_in_bases(kind)
     enqueued: defaultdict[str, dict[str, TypeSpec]] = defaultdict(dict)
     handled: defaultdict[str, dict[str, TypeSpec]] = defaultdict(dict)
     for queue, cls in enqueued_by(kind):
         with suppress(ValueTypeError):
-            if (spec := _spec(converter_of(cls, renamed))).kind == "record":
+            if (spec := _spec(converter := converter_of(cls, renamed))).kind == "record":
                 enqueued[queue][spec.tag] = spec
+                roots[root_of(queue, spec.tag)] = converter
     for dispatcher in (it for worker in workers for it in worker._dispatchers()):
         queue = dispatcher.queue
         for tag, hint in dispatcher.hints().items():
-            spec = _spec(converter_of(hint, renamed))
+            spec = _spec(converter := converter_of(hint, renamed))
+            roots.setdefault(root_of(queue, tag and spec.tag), converter)
             handled[queue][tag and spec.tag] = spec
         for tag in enqueued[queue].keys() - handled[queue].keys():
             with suppress(LookupError):

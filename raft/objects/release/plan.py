@@ -157,6 +157,8 @@ def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
     subjects = _grouped(it for each in found for it in each.conditions)
     if changes.ignored and not _before_nodes("workers", order):
         subjects[Condition.IGNORED_IN_JOBS] = sorted(changes.ignored)
+    if changes.new_values:
+        subjects[Condition.NEVER_USED] = changes.new_values
     for condition in filter(subjects.__contains__, Condition):
         yield condition.value.format_map({it: listed(subjects[condition], it) for it in _WORDS})
     if refused := [each.name for each in found if each.stops_nodes]:

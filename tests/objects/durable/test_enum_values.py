@@ -1,6 +1,7 @@
 """No release gives a value of an enum to another member, if calls, jobs or keys have that enum."""
 
 import re
+import sys
 from contextlib import nullcontext
 
 import pytest
@@ -11,11 +12,15 @@ from raft.objects.durable.schema import enum_values
 from raft.objects.durable.schema.evolution import ENUMS, recorded_in
 from raft.objects.durable.state.store import TYPES
 from raft.objects.durable.values.converters import report_once
+from raft.objects.release.changes import Changes
+from raft.objects.release.description import read
+from raft.objects.release.plan import report_on
 from raft.testing import InProcessCluster
 from tests.node.deployment import Deployment
-from tests.objects.durable.releases import Release, module_of, refusal
+from tests.objects.durable.releases import HEAD, Release, module_of, refusal
 from tests.objects.durable.test_migrations import migrating
-from tests.objects.release.deploys import checked
+from tests.objects.loading import IMPORTS, new_module
+from tests.objects.release.deploys import checked, described
 
 SOURCE = """
 class Rank(enum.{base}): {members}
@@ -40,6 +45,10 @@ USES = {
     "job": (JOB, ""),
     "key": ("rows: Table[tuple[str, Rank], int]", ""),
     "refusal": ("", "@dataclass\nclass Late(Refusal):\n    rank: Rank"),
+    "annotated refusal": ("", "class Late(Refusal):\n    rank: Rank"),
+    "refusal with init": ("", "class Late(Refusal):\n    def __init__(self, rank: Rank): ..."),
+    "literal": ("@query\n    def get(self) -> Literal[Rank.LOW, Rank.HIGH]: ...", ""),
+    "literal in a job": (JOB, "@dataclass\nclass Page:\n    rank: Literal[Rank.LOW, Rank.HIGH]"),
 }
 FIRST, INSERTED, RENAMED = "LOW = 1; HIGH = 2", "LOW = 1; MID = 2; HIGH = 3", "LOW = 1; TOP = 2"
 ALIAS = f"{RENAMED}; HIGH = TOP"
@@ -64,10 +73,108 @@ def test_an_inserted_member_is_refused_with_values_that_work(use):
     assert checked(first.module, module_of(source(advised, *use))).verdict == "safe"
 
 
-@pytest.mark.parametrize("body", ["rank: Rank", "def __init__(self, rank: Rank): self.rank = rank"])
-def test_the_declared_attributes_of_any_refusal_count(body):
-    late = "", f"class Late(Refusal):\n    {body}"
-    assert "Rank.MID" in refusal(source(INSERTED, *late), Release(source(FIRST, *late)))
+@pytest.fixture
+def install(monkeypatch):
+    """Return a function that puts a module at the top level, in place of its earlier release."""
+
+    def install(name, code):
+        monkeypatch.setitem(sys.modules, name, module := new_module(name))
+        module.__file__ = f"{name}.py"
+        exec(IMPORTS + HEAD + code, vars(module))
+
+    return install
+
+
+def helpers(members, job="Page(Rank.HIGH)"):
+    return f"""
+class Rank(enum.IntEnum): {members}
+@dataclass
+class Page:
+    rank: Rank
+class Late(Refusal):
+    rank: Rank
+def job(): return {job}
+"""
+
+
+def using(line):
+    return f"{line}\nclass App(Durable):\n    count: int = 0"
+
+
+@pytest.mark.parametrize(
+    "job",
+    ["Page(Rank.HIGH)", "Rank.HIGH", "(7, Rank.HIGH)", "{'a': [Rank.HIGH]}", "{Rank.HIGH: 1}"],
+)
+@pytest.mark.parametrize("home", ["paging", "moved"])
+def test_any_job_that_a_helper_has_built_keeps_its_meaning(job, home, install, monkeypatch):
+    install("paging", helpers(FIRST, job).replace("(Refusal)", ""))
+    first = Release(using("from paging import job")).do("self.enqueue('pages', job())")
+    monkeypatch.delitem(sys.modules, "paging")
+    install(home, helpers(INSERTED, job).replace("(Refusal)", ""))
+    advised = advised_members(refusal(code := using(f"from {home} import job"), first))
+    assert advised == "LOW = 1; MID = 3; HIGH = 2"
+    install(home, helpers(advised, job))
+    first.then(code)
+
+
+def test_the_enum_of_a_plain_job_is_recorded_by_each_release_and_not_by_each_job(
+    install, monkeypatch
+):
+    code, put = using("from paging import Rank"), "self.enqueue('pages', Rank.LOW)"
+    install("paging", f"class Rank(enum.IntEnum): {FIRST}")
+    release = Release(code).do(put)
+    for members in ALIAS, RENAMED:
+        install("paging", f"class Rank(enum.IntEnum): {members}")
+        release = release.then(code)
+    release.do(put)
+    monkeypatch.delattr(enum_values, "with_uses")
+    release.do(put)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("import paging", "import paging"),
+        ("from paging import job", "from paging import job"),
+        ("from paging import Late", "import paging"),
+        ("import paging", "from paging import Late"),
+    ],
+)
+def test_a_refusal_of_another_module_counts(before, after, install):
+    install("paging", helpers(FIRST))
+    committed = read(described((first := Release(using(before))).module)[0].text().encode())
+    install("paging", helpers(INSERTED))
+    assert "Rank.MID has the value 2" in refusal(using(after), first)
+    assert report_on(Changes(committed, *described(module_of(using(after))))).verdict == "unsafe"
+
+
+def test_a_refusal_that_the_class_cannot_reach_does_not_count(install):
+    install("paging", helpers(FIRST))
+    first = Release(using(""))
+    install("paging", helpers(INSERTED))
+    assert first.then(using("")).see("self.count") == 0
+
+
+def test_the_check_says_that_it_does_not_know_the_values_of_earlier_releases():
+    first, inserted = (module_of(source(each)) for each in (FIRST, INSERTED))
+    assert "add --running to get values" in str(checked(first, inserted).changes)
+    assert "Rank.TOP = 3" in checked(first, module_of(source(f"{FIRST}; TOP = 3"))).conditions[0]
+
+
+def test_the_hint_has_all_aliases_that_a_rename_needs():
+    first, renamed = Release(source(FIRST)), "Low = 1; High = 2"
+    aliases = re.search("renamed, add `(.*?)`", refusal(source(renamed), first))[1]
+    first.then(source(f"{renamed}; {aliases}")).then(source(renamed))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_test_cluster_has_recorded_a_release_when_its_deploy_returns(nodes):
+    first, *later = (module_of(source(each)).App for each in (FIRST, ALIAS, RENAMED))
+    with InProcessCluster(first, nodes=nodes) as cluster:
+        cluster.run(cluster.client().write(["do", {"code": "self.count = 1"}]))
+        for each in later:
+            cluster.deploy(each)
 
 
 @pytest.mark.parametrize(
@@ -78,6 +185,15 @@ def test_the_declared_attributes_of_any_refusal_count(body):
         ("Enum", [FIRST, "LOW = 1", "LOW = 1; NEW = 2"], "LOW = 1; NEW = 3"),
         ("Enum", [FIRST, f"{INSERTED}; MIDDLE = MID"], "LOW = 1; MID = 3; HIGH = 2; MIDDLE = 3"),
         ("Flag", [FIRST, "LOW = 1; MID = 2; HIGH = 4"], "LOW = 1; MID = 4; HIGH = 2"),
+        (
+            "Flag",
+            [
+                f"NONE = 0; {FIRST}; ALL = 3",
+                "NONE = 0; LOW = 1; MID = 2; HIGH = 4; UP = 5; ALL = 7",
+            ],
+            "NONE = 0; LOW = 1; MID = 4; HIGH = 2; UP = 3; ALL = 7",
+        ),
+        ("StrEnum", ["A = 'a'; B = 'x'", "A = 'a'", "A = 'a'; C = 'x'"], "A = 'a'; C = 'c'"),
         ("StrEnum", ["A = 'a'; B = 'b'", "A = 'b'; B = 'a'"], "A = 'a'; B = 'b'"),
         (
             "StrEnum",
@@ -103,6 +219,7 @@ def test_each_way_to_reuse_a_value_is_refused(base, releases, advised, use):
         ("Enum", [FIRST, ALIAS, RENAMED, FIRST]),
         ("Enum", [FIRST, "LOW = 10; MID = 20; HIGH = 30", FIRST]),
         ("StrEnum", ["SHUT = 'shut'", "CLOSED = 'shut'"]),
+        ("StrEnum", ["A = 'a'; B = 'b'", "A = 'a'", "A = 'a'; B = 'b'", "A = 'a'; C = 'b'"]),
         ("Flag", [f"{FIRST}; ALL = 3", f"{FIRST}; TOP = 4; ALL = 7"]),
     ],
 )
@@ -176,15 +293,20 @@ def test_without_a_history_a_pending_job_is_compared_with_the_rows(pending, is_r
         ("pass", False),
         ("self.enqueue('pages', Page(Rank.LOW))", False),
         ("self.enqueue('pages', Page(Rank.HIGH))", True),
+        ("self.enqueue('pages', [Rank.LOW])", False),
+        ("self.enqueue('pages', [Rank.HIGH])", True),
         ("self.start_timer('t', 9999, self.put, Page(Rank.HIGH))", True),
     ],
 )
-def test_a_backup_is_refused_only_for_a_member_that_it_holds(code, is_refused, tmp_path):
+def test_a_backup_is_refused_only_for_a_member_that_it_holds(
+    code, is_refused, tmp_path, monkeypatch
+):
     uses = f"{ARGUMENT}\n    {JOB.replace('put', 'page')}"
     first, last = (module_of(source(each, uses)).App for each in (FIRST, RENAMED))
     with Deployment(first, nodes=1) as cluster:
         cluster.write(["do", {"code": code}])
         cluster.run(cluster.caller.backup(backup := str(tmp_path / "backup")))
+    monkeypatch.delitem(sys.modules, first.__module__)
     with InProcessCluster(last, nodes=1) as cluster:
         with pytest.raises(RaftError, match="add `HIGH = TOP`") if is_refused else nullcontext():
             cluster.run(cluster.client().restore(backup))

@@ -42,7 +42,8 @@ def compare(program, counts):
         expected = first.module.SEEN.pop()
         source = migrating(program.source([group], True), program.evaluation(0, is_new=True))
         # The migration stores nothing, so it may fail after it has evaluated the expressions.
-        second, failure = first.then(source), None
+        # Only data without a history of its enums lets a release renumber keys and arguments.
+        second, failure = first.as_of_0_12().then(source), None
         try:
             second.migrate()
         except SwitchFailed as error:

@@ -311,6 +311,12 @@ CONDITIONS = {
         *("to: str = ''", "to: str"),
         before=("to: str", "to: str = ''"),
     ),
+    Condition.NEVER_USED: statement(
+        "another member with the value of Status.SENT = 3",
+        "cluster.deploy(shop('PAID = 2', 'PAID = 2; LOST = 3').App); roll_back() / "
+        "with fails('means LOST'): deploy()",
+        *("PAID = 2", "PAID = 2; SENT = 3"),
+    ),
 }
 PLANS = [
     statement(

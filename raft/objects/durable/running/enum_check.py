@@ -9,11 +9,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import DEVELOPMENT, JOB_CLASSES, JOB_ENUMS, TIMERS
-from raft.objects.durable.queues.job_classes import JobClasses, enums_of, pending_jobs, root_of
+from raft.objects.durable.queues.job_classes import (
+    JobClasses,
+    enums_of,
+    pending_jobs,
+    root_of,
+    scalars_in,
+)
 from raft.objects.durable.queues.jobs import Jobs
 from raft.objects.durable.schema import enum_values
 from raft.objects.durable.schema.enum_values import History, Reuse, Use
@@ -83,8 +89,12 @@ class EnumCheck:
         # A migration must convert the timers, or it fails.
         for _, row in stored.rows(TIMERS) if found and not self._migrates(stored) else ():
             name, given = unpack(unpack(row)[1])
-            held.update((f"{name}({at})", it) for at in given for it in _scalars(given[at]))
+            held.update((f"{name}({at})", it) for at in given for it in scalars_in(given[at]))
         return _text(each for each in found if _is_held(each, held))
+
+    def needs_jobs(self, stored: Stored) -> bool:
+        """Return whether `backup_problem` will ask for the queues."""
+        return bool(self._reuses(stored)[0])
 
     def _migrates(self, stored: Stored) -> bool:
         return any(each > stored.version for each in self._served.plan.migrations)
@@ -113,9 +123,11 @@ class EnumCheck:
         history = enum_values.decoded(recorded.accepted.get(ENUMS, ()))
         if not history and not self._migrates(stored):
             history = _of_last_commands(recorded)
-        for _, row in stored.rows(JOB_ENUMS):
-            history |= enum_values.decoded(unpack(row))
+        of_jobs = {keys.decode(key): unpack(row) for key, row in stored.rows(JOB_ENUMS)}
+        for entries in of_jobs.values():
+            history |= enum_values.decoded(entries)
         uses = [it for it in evolution.enums if it.root not in evolution.unused.get(content, ())]
+        uses += self._job_classes.plain_uses(of_jobs.items()).values()
         inferred = set()
         for (queue, tag), cls in self._job_classes.edited(stored.rows(JOB_CLASSES)).items():
             for use in enums_of(cls, queue, tag):
@@ -164,18 +176,11 @@ def _is_held(reuse: Reuse, held: set[tuple[str, object]]) -> bool:
 def _pending_values(stored: Stored) -> Iterator[tuple[str, object]]:
     """Yield the root of each pending job with each scalar within that job."""
     if (jobs := stored.jobs()) is not None:
-        queues = {keys.decode(key)[0] for key, _ in stored.rows(JOB_CLASSES)}
+        queues = {
+            keys.decode(key)[0] for at in (JOB_CLASSES, JOB_ENUMS) for key, _ in stored.rows(at)
+        }
         for queue, tag, job in pending_jobs(jobs, queues):
-            yield from ((root_of(queue, tag), each) for each in _scalars(job))
-
-
-def _scalars(plain: Any) -> Iterator[object]:
-    if isinstance(plain, dict | list | tuple):
-        for each in plain.items() if isinstance(plain, dict) else plain:
-            yield from _scalars(each)
-    elif not isinstance(plain, bool):
-        # In a set, True would take the place of 1.
-        yield plain
+            yield from ((root_of(queue, tag), each) for each in scalars_in(job))
 
 
 def _text(found: Iterable[Reuse]) -> str:
