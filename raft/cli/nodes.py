@@ -16,7 +16,7 @@ from raft.cli.json_output import print_result, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
 from raft.cli.waiting import waiting
-from raft.errors import NotFound, RaftError, Timeout, cause_of
+from raft.errors import NotFound, RaftError, StorageFull, Timeout, cause_of
 from raft.release import VERSION
 from raft.transport.endpoints import readable
 
@@ -96,8 +96,9 @@ def snapshot(
     nodes = []
     for id in ids or rows:
         index, warning, error = None, "", rows[id].error
+        before, freed = rows[id].status or {}, ""
         # The address of a node that forwards may be that of a load balancer.
-        by_id = rows[id].is_relayed or (rows[id].status or {}).get("forward")
+        by_id = rows[id].is_relayed or before.get("forward")
         server = id if by_id else rows[id].address
         try:
             with (
@@ -106,21 +107,43 @@ def snapshot(
                 progress(f"Snapshot of {printable(id)}"),
             ):
                 ask = partial(client._snapshot, server, wait_seconds, accept_loss)
-                if free_log and (rows[id].status or {}).get("storage_full"):
+                if free_log and before.get("storage_full"):
                     # Such a node stores no further entry, so it keeps only one snapshot instead.
                     index, warning = ask("FreeLog")
                 elif not error:
                     index, warning = ask("TakeSnapshot")
                     index = _free_log(client, ask, index, wait_seconds) if free_log else index
+                if free_log and not error:
+                    freed = _describe_freed(before, client.status(server))
         except RaftError as failure:
             error = cause_of(failure)
         nodes.append({"id": id, "snapshot_index": index, "error": error, "warning": warning})
         if not error and not as_json:
             but = warning and f", but {warning}"
-            click.echo(printable(f"{id} has a snapshot up to entry {index}{but}."))
+            click.echo(printable(f"{id} has a snapshot up to entry {index}{but}.{freed}"))
     print_result(as_json, "", nodes=nodes)
     if failed := [f"{each['id']}: {each['error']}" for each in nodes if each["error"]]:
-        raise click.ClickException(f"the snapshot failed on {'; '.join(failed)}")
+        what = "--free-log" if free_log else "the snapshot"
+        raise click.ClickException(f"{what} failed on {'; '.join(failed)}")
+
+
+def _describe_freed(before: dict[str, Any], after: dict[str, Any]) -> str:
+    """Say what `--free-log` has done, given a node's statuses; raise if its disk is still full."""
+    if "old_log_bytes" not in after:
+        # The node runs an earlier release.
+        return ""
+    freed_bytes = before.get("old_log_bytes", 0) - after["old_log_bytes"]
+    done = (
+        f"has deleted {freed_bytes / 2**20:,.1f} MiB of old log"
+        if freed_bytes > 0
+        else "has no old log to delete, because each file of its log has entries that are needed"
+    )
+    if after["storage_full"]:
+        raise StorageFull(
+            f"it {done}. Its disk is still full; enlarge the disk, or delete files outside the "
+            "data directory"
+        )
+    return f" It {done}."
 
 
 def _free_log(

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -34,7 +36,7 @@ from raft.cli.waiting import obstacle, waiting
 from raft.config import NodeConfig
 from raft.config.parsing import read_tables
 from raft.errors import BadConfiguration, RaftError, Refused, StorageDamaged
-from raft.storage.directory.data_directory import IDENTITY_NAME, DataDirectory
+from raft.storage.directory.data_directory import IDENTITY_NAME, LOCK_NAME, DataDirectory
 from raft.storage.files import failure
 
 OLD = "before-rejoin-"
@@ -72,7 +74,7 @@ def rejoin(
 
     Run this on the node's host. It removes the node from the cluster, renames its data directory,
     waits until you have started the node, and adds it again. It refuses unless the other voters
-    are a healthy majority. If it is interrupted, run it again.
+    are a healthy majority, and the disk has space. If it is interrupted, run it again.
     """
     node = read_tables(path)
     id, newcomer = node.node.id, newcomer_of(node)
@@ -92,6 +94,12 @@ def rejoin(
         has_data = not own and _lock(node, led["cluster_id"], stack)
         if row and not is_joining:
             _check_majority(rows, led, id)
+        _check_space(node, own, led)
+        if (has_data or (row and not is_joining)) and not (yes or sys.stdin.isatty()):
+            raise BadConfiguration(
+                f"this takes {id} out of the cluster and sets its data aside. There is no terminal "
+                "at which to confirm that, so nothing was done; give --yes"
+            )
         consent.ask(cluster, yes, name, f"let {id} join again without its present data?")
         stack.enter_context(_naming_steps(done, learner))
         if row and not (own and is_joining):
@@ -136,6 +144,27 @@ def _check_majority(rows: list[Row], led: dict[str, Any], id: str) -> None:
         raise Refused(f"nothing was done, because {reason}; see `raft status`")
 
 
+def _check_space(node: NodeConfig, own: dict[str, Any], led: dict[str, Any]) -> None:
+    """Raise `Refused` if the node's disk certainly lacks the space for a new copy of the state."""
+    path = Path(node.node.data_directory)
+    remedy = "Enlarge the disk or free some space, and run this again"
+    if own.get("storage_full"):
+        raise Refused(f"nothing was done, because the disk of {node.node.id} is full. {remedy}")
+    if own:
+        return
+    # A new member gets the whole log if the leader still has it, and otherwise the snapshot.
+    state_bytes = led["log_bytes"] if led["first_index"] <= 1 else led["snapshot_bytes"]
+    needed_bytes = state_bytes + 2 * node.limits.segment_bytes
+    usage = shutil.disk_usage(path if path.exists() else path.parent)
+    # A file system without a fixed size, such as ramfs, reports a total of 0.
+    if usage.total and usage.free < needed_bytes:
+        raise Refused(
+            f"nothing was done, because the disk of {path} has {usage.free / 2**20:,.1f} MiB free, "
+            f"and {node.node.id} needs at least {needed_bytes / 2**20:,.1f} MiB beside its old "
+            f"data. {remedy}"
+        )
+
+
 def _lock(node: NodeConfig, cluster_id: str, stack: ExitStack) -> bool:
     """Keep the node from starting until `stack` is closed; return whether it has any data."""
     path = Path(node.node.data_directory)
@@ -162,7 +191,9 @@ def _lock(node: NodeConfig, cluster_id: str, stack: ExitStack) -> bool:
 
 
 def _is_data(path: Path) -> bool:
-    return path.name != "lost+found" and not path.name.startswith(OLD)
+    # A start that fails before it has written its identity leaves the lock, and perhaps a draft.
+    is_leftover = path.name in (LOCK_NAME, f"{IDENTITY_NAME}.tmp")
+    return not (is_leftover or path.name == "lost+found" or path.name.startswith(OLD))
 
 
 def set_aside(path: Path) -> Path:

@@ -50,7 +50,7 @@ from attrs import define
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from raft.errors import CommandError, NodeFailed, RaftError, StateMachineFailed
+from raft.errors import CommandError, NodeFailed, RaftError, StateMachineFailed, StorageFull
 from raft.interfaces import (
     Context,
     IGradualStateMachine,
@@ -761,9 +761,11 @@ class SQLiteDatabase:
         """
         queries = _open(self._queries)
         if not queries.is_lost and wal_of(self.path).stat().st_size > WAL_BYTES:
-            done, frame_count = self._checkpoint()
-            if done < frame_count and queries.view_count:
-                return None
+            # On a full disk the file cannot grow, and reads must go on.
+            with suppress(StorageFull):
+                done, frame_count = self._checkpoint()
+                if done < frame_count and queries.view_count:
+                    return None
         return queries.view(self._query_steps)
 
     def checksum_view(self) -> IChecksumView | None:
@@ -776,7 +778,16 @@ class SQLiteDatabase:
         return ChecksumView(self.path, WAL_BYTES)
 
     def _checkpoint(self) -> tuple[int, int]:
-        ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)")
+        try:
+            ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)")
+        except StateMachineFailed as failure:
+            if not ids.is_full(failure):
+                raise
+            # The commits stay in the `-wal` file, and the node runs on.
+            raise StorageFull(
+                f"{self._directory}: no space while merging the log of the database; free "
+                "some space on that disk"
+            ) from failure
         return done, frame_count
 
     def query(self, query: Value) -> Value:

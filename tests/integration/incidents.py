@@ -26,6 +26,7 @@ from tests.integration.test_full_disk import Mounts, fill_up
 
 WAIT_SECONDS = 40.0
 ENCRYPTION = '\n[encryption]\nkey_file = "data.keys"\n'
+LARGE_WRITE = "write " + shlex.quote(json.dumps("x" * 100_000))
 
 
 def until(condition, what):
@@ -121,16 +122,17 @@ class Scene:
         return {name_of(each): each for each in commands}
 
     def follow(self, command, meanwhile=lambda process: None):
-        """Run a printed command."""
+        """Run a printed command, and return its output."""
         words = [self.placeholders.get(word, word) for word in shlex.split(command)]
         if words[0] == "twistd":
             self.start_as(words)
-            return
+            return ""
         said, code = self.attempt(shlex.join(words), meanwhile)
         if code and "give --yes" in said:
             said, code = self.attempt(shlex.join([*words, "--yes"]), meanwhile)
         assert code == 0, f"{command}: {said}"
         self.followed.add(name_of(command))
+        return said
 
     def start_as(self, words):
         process = start_process(words, self.path / "printed.log", None)
@@ -195,14 +197,13 @@ class Scene:
         self.mounts.mount(directory, 4 << 20)
         shutil.copytree(moved, directory, dirs_exist_ok=True)
         self.nodes[id].start()
-        large = "write " + shlex.quote(json.dumps("x" * 100_000))
         for _ in range(6):
-            self.raft(large)
+            self.raft(LARGE_WRITE)
         self.raft(f"member can-stop {'node2' if id == 'node3' else 'node3'} --wait 60")
         self.raft(f"snapshot {id}")
         fill_up(directory / "ballast")
         for _ in range(2):
-            self.raft(large)
+            self.raft(LARGE_WRITE)
         self.problem("disk-full")
 
 
@@ -265,7 +266,9 @@ def two_voters_are_left(scene):
 def a_new_node_waits(scene):
     address = scene.start_a_new_node()
     until(lambda: "node4" in scene.attempt(f"status -e {address}")[0], lambda: "no answer")
-    scene.follow(scene.remedy("no-cluster", f"-e {address}")["raft join"])
+    both = f"-e {address},{scene.nodes['node1'].address} --certificate tls/admin.pem"
+    scene.placeholders.clear()
+    scene.follow(scene.remedy("no-cluster", both)["raft join"])
 
 
 def all_nodes_differ(scene):
@@ -277,15 +280,30 @@ def all_nodes_differ(scene):
 
 def a_disk_is_full(scene):
     scene.fill("node3")
-    scene.follow(scene.remedy("disk-full")["raft snapshot"])
+    until(lambda: scene.remedy("disk-full"), lambda: "no command is advised")
+    command = scene.remedy("disk-full")["raft snapshot"]
+    assert "MiB of old log" in scene.follow(command)
+    scene.is_over("disk-full")
+    # Now that the old log is gone, the command cannot help a second time.
+    scene.raft("snapshot --free-log node3")
+    fill_up(scene.nodes["node3"].data_directory / "more-ballast")
+    for _ in range(3):
+        scene.raft(LARGE_WRITE)
+    scene.problem("disk-full")
+    until(lambda: not scene.remedy("disk-full"), lambda: scene.raft("status"))
+    said = scene.raft(command, fails=True)
+    assert re.search("no space|still full", said), said
+    for each in scene.nodes["node3"].data_directory.glob("*ballast"):
+        each.unlink()
 
 
 def directories_are_deleted(scene):
     shutil.rmtree(scene.nodes["node3"].data_directory)
     scene.start_a_new_node()
     scene.follow(scene.remedy("directory-lost")["raft join"])
-    scene.stop("node3")
     scene.is_over("directory-lost")
+    assert scene.problem("removed")["node"] == "node3"
+    scene.stop("node3")
     for id in ("node1", "node2"):
         shutil.rmtree(scene.nodes[id].data_directory)
     until(lambda: "raft backup" in scene.remedy("directory-lost"), lambda: "no backup is advised")

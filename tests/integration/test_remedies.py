@@ -18,10 +18,13 @@ import yaml
 from attrs import Factory, frozen
 
 from raft.cli import main
+from raft.cli.all_nodes import Row as NodeRow
+from raft.cli.status import problems_in
 from raft.ops.problems import KINDS, problems, seen_from_outside
 from tests.integration import incidents
 from tests.integration.incidents import scene as scene
 from tests.integration.incidents import until
+from tests.integration.test_full_disk import fill_up
 from tests.ops.statuses import PROBLEMS, status_with
 from tests.ops.test_deploy import DEPLOY, run
 
@@ -260,6 +263,47 @@ def test_no_member_is_changed_during_a_dispute_or_under_a_held_leader():
         assert not [each for each in commands_in(found) if each.startswith("raft join")]
 
 
+@pytest.mark.parametrize("kind", ["disk-full", "directory-lost", "unreachable", "behind", "held"])
+def test_a_member_that_could_break_the_tie_comes_before_a_dispute(kind):
+    found = problems(status_with(kind) | PROBLEMS["disputed"][0])
+    for listed in found, seen_from_outside(found, ["a"], {}):
+        assert [each["kind"] for each in listed] == [kind, "disputed"]
+
+
+def test_a_member_that_must_be_replaced_waits_for_the_end_of_a_dispute():
+    found = problems(status_with("refused") | PROBLEMS["disputed"][0])
+    assert [each["kind"] for each in found] == ["disputed", "refused"]
+
+
+def test_a_full_disk_without_old_log_is_not_told_to_free_it():
+    status = status_with("disk-full")
+    assert commands_in(problems(status)) == ["raft snapshot --free-log c"]
+    status["members"][2]["can_free_log"] = False
+    assert commands_in(problems(status)) == []
+
+
+def commands_of_the_command_line(*statuses):
+    rows = [NodeRow(it["id"], it["id"], it | {"problems": problems(it)}) for it in statuses]
+    return commands_in(problems_in(rows))
+
+
+def test_a_node_that_cannot_learn_of_its_removal_is_not_replaced_again():
+    lost = status_with("directory-lost") | {"id": "c", "role": "follower", "commit_index": 3}
+    lost |= {"storage_full": True, "directory_lost": True}
+    leader = status_with(name="d") | {"commit_index": 7}
+    (command,) = commands_of_the_command_line(leader, lost)
+    assert command.startswith("raft rejoin --config c.toml")
+    (command,) = commands_of_the_command_line(leader | {"commit_index": 2}, lost)
+    assert "--replace c" in command
+
+
+def test_a_join_names_the_file_of_the_waiting_node_and_the_address_of_a_member():
+    waiting = status_with("no-cluster") | {"id": "d", "role": "follower", "config_file": "/d 1"}
+    join = "raft join --config '/d 1' -e unix:/clients"
+    found = commands_of_the_command_line(status_with("unreachable"), waiting)
+    assert {join, f"{join} --replace c --cluster c"} <= set(found)
+
+
 real = [pytest.mark.integration, pytest.mark.no_fork, pytest.mark.deadline(300)]
 
 
@@ -299,9 +343,14 @@ def test_rejoin_refuses_what_is_unsafe_and_finishes_when_it_is_run_again(scene):
     assert not [*scene.path.glob("*before-rejoin*")]
     scene.nodes["node2"].start()
     scene.raft("member can-stop node3 --wait 60")
+    direct = f"rejoin -c node3.toml -e {scene.nodes['node1'].address} --certificate tls/admin.pem"
+    assert "give --yes" in scene.raft(direct, fails=True)
     said = " ".join(scene.raft(f"{rejoin} --wait 3", fails=True).split())
     assert "node3 is out of the cluster and its old data is in" in said
     assert "Run this command again to finish" in said
+    # A start on a full disk leaves this file.
+    (node.data_directory / "lock").touch()
+    assert "has not started" in scene.raft(f"{rejoin} --wait 0.1", fails=True)
     node.start()
     until(lambda: "node3" in scene.attempt(f"status -e {node.address}")[0], lambda: node.log)
     assert "node3 has joined again" in scene.raft(rejoin)
@@ -319,6 +368,12 @@ def test_a_learner_on_a_mount_point_joins_again_as_a_learner(scene):
     moved = directory.rename(directory.with_name("moved"))
     scene.mounts.mount(directory, 64 << 20)
     shutil.copytree(moved, directory, dirs_exist_ok=True)
+    scene.delete_members("node3")
+    fill_up(directory / "ballast")
+    said = scene.raft("rejoin -c node3.toml --cluster orders --yes", fails=True)
+    assert "needs at least" in said
+    assert "node3" in scene.raft("member list")
+    (directory / "ballast").unlink()
     scene.rejoin("raft rejoin -c node3.toml --cluster orders", "node3")
     assert len([*directory.glob("before-rejoin-*/identity")]) == 1
     assert re.search(r"node3 +learner", scene.raft("member list"))

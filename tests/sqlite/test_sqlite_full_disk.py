@@ -10,11 +10,12 @@ from collections import deque
 import pytest
 
 from raft.codec import PLAIN
-from raft.errors import StateMachineFailed
+from raft.errors import StateMachineFailed, StorageFull
 from raft.formats.records import Kind, encode, encode_commands, encode_skip, session_payloads
 from raft.machines.sqlite import SQLiteDatabase
 from raft.replica import Replica
 from raft.replica.storage_faults import is_out_of_space
+from raft.sqlite.statements import local_failure
 from tests.sqlite.sqlite_node import TABLE, TIME_US, Node
 from tests.sqlite.sqlite_versions import switch
 
@@ -117,3 +118,18 @@ def test_an_exceeded_quota_is_told_from_a_failing_disk(tmp_path, monkeypatch, nu
 
     monkeypatch.setattr(tempfile, "TemporaryFile", refuse)
     assert is_out_of_space(error, str(tmp_path)) == expected
+
+
+def test_a_checkpoint_without_space_fails_a_snapshot_but_no_query(nodes, monkeypatch):
+    machine, error = nodes[0].machine, sqlite3.OperationalError("database or disk is full")
+    error.sqlite_errorcode = sqlite3.SQLITE_FULL
+
+    def fail(_):
+        raise local_failure(error, nodes[0].directory) from error
+
+    with monkeypatch.context() as patch:
+        patch.setattr(machine, "_own", fail)
+        patch.setattr("raft.sqlite.machine.WAL_BYTES", 0)
+        with pytest.raises(StorageFull, match=r"free some space on that disk\.?$"):
+            list(machine.snapshot())
+        machine.read_view().close()

@@ -541,3 +541,12 @@ def test_a_survey_promises_no_repair_where_the_server_does_not_come_so_far(
     assert main.run(("recover", "--survey", "--json", directory.path)) == 1
     (found,) = json.loads(capsys.readouterr().out).values()
     assert found["can_be_repaired"] is False
+
+
+def test_a_recovery_on_a_full_disk_says_that_it_could_not_write(three, capsys, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(survivor, "begin", fail)
+    assert main.run(("recover", three["b"], "--yes")) == 1
+    assert "no space while writing the recovery" in capsys.readouterr().err

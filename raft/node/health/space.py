@@ -63,10 +63,15 @@ class Space:
 
     def _needed_bytes(self) -> int:
         """Estimate the space for the log until the next snapshot, and for that snapshot."""
-        server, replica = self.context.server, self.context.replica
+        server = self.context.server
         grown_bytes = server.log.size_bytes(server.snapshot_index + 1, server.log.last_index + 1)
+        return max(0, self.policy.period_bytes - grown_bytes) + self.snapshot_bytes()
+
+    def snapshot_bytes(self) -> int:
+        """Estimate the size of the next snapshot."""
+        replica = self.context.replica
         snapshot_bytes = replica.quota.used_bytes if replica.quota else self.policy.size_bytes
         if (database := replica.resolved.database) is not None:
             with suppress(OSError):
                 snapshot_bytes = database.path.stat().st_size
-        return max(0, self.policy.period_bytes - grown_bytes) + snapshot_bytes
+        return snapshot_bytes

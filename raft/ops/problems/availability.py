@@ -164,13 +164,19 @@ def _third_voter(status: Status) -> tuple[str, str]:
 
 
 _CHANGES: Final = ("raft member", "raft join", "raft rejoin")
+_BEFORE_A_DISPUTE: Final = frozenset(
+    """no-majority split outage no-writes refused failed directory-lost disk-full damaged-log
+    damaged-database held expired unreachable cut-off engine-paused behind""".split()
+)
+"""What keeps a member from catching up. Once it has, its data may end a dispute without a loss."""
 
 
 def feasible(found: list[Problem], status: Status | None = None) -> list[Problem]:
     """Return the problems without the commands that would fail, or do harm, at present.
 
     The order stays, except that critical problems come first, and that a problem without a command
-    left goes behind the others of its level. It gets the key `postponed`.
+    left goes behind the others of its level. It gets the key `postponed`. During a dispute,
+    whatever keeps a member from catching up comes first of all.
     """
     kinds = {each["kind"] for each in found}
     if "no-majority" in kinds:
@@ -191,7 +197,15 @@ def feasible(found: list[Problem], status: Status | None = None) -> list[Problem
     if status is not None and status.receiving_backup:
         say = "A restore is in progress, so no snapshot or backup can be taken. Wait for its end"
         found = _postponed(found, ("raft snapshot", "raft backup", "raft restore"), say)
-    return sorted(found, key=lambda each: (each["level"] != "critical", "postponed" in each))
+    found = sorted(found, key=lambda each: (each["level"] != "critical", "postponed" in each))
+    return sorted(found, key=_can_wait) if "disputed" in kinds else found
+
+
+def _can_wait(problem: Problem) -> bool:
+    """Return whether solving `problem` cannot end a dispute."""
+    # A directory that was only moved can be put back, which takes no command.
+    is_postponed = "postponed" in problem and problem["kind"] != "directory-lost"
+    return is_postponed or problem["kind"] not in _BEFORE_A_DISPUTE
 
 
 def _stores_no_change(kinds: set[str], status: Status | None) -> bool:

@@ -51,11 +51,16 @@ def _unresolved_divergence(status: Status) -> Problem:
             (f"Remove no node. {FINISH_SQLITE}", ""),
             *restore,
         )
+    differing = names(sorted(id for side in status.disputed for id in side), "or")
+    catch_up = (
+        "Start the nodes that are down, and solve any problem above, so that all members catch up: "
+        "their data may produce a majority, which ends the dispute."
+    )
     return DISPUTED.at(
         "",
         f"{since} All nodes keep serving, so some return wrong results.",
-        ("Start the nodes that are down: their data may produce a majority.", ""),
-        ("Restart, add and remove no node, whatever else is advised here.", ""),
+        (catch_up, ""),
+        (f"Do not restart {differing}, and add and remove no node, whatever else is advised.", ""),
         *restore,
     )
 

@@ -7,7 +7,14 @@ from typing import Final
 from raft.ops.problems.integrity import diverged
 from raft.ops.problems.kinds import Problem, declare
 from raft.ops.problems.members import RECOVERIES, must_join, refused, split
-from raft.ops.problems.phrases import LOST_HOSTS, join_command, names, rejoin_step, start_command
+from raft.ops.problems.phrases import (
+    LOST_HOSTS,
+    config_path,
+    join_command,
+    names,
+    rejoin_step,
+    start_command,
+)
 from raft.ops.problems.storage import damaged_database
 from raft.ops.status.node import Status
 
@@ -71,10 +78,11 @@ def _no_cluster(status: Status, id: str) -> Problem:
         effect = f"It is joining, and receives the cluster's state from {status.leader}."
         wait = "Wait. If the leader cancels the join, `raft join` and the leader's log say why."
         return NO_CLUSTER.at(id, effect, (wait, ""))
+    file = config_path(status, id)
     return NO_CLUSTER.at(
         id,
         "It is waiting to be added to a cluster, and serves no clients.",
         ("If it was a member, check its data_directory, and that the volume is mounted.", ""),
-        ("If a member is running, let it join through that:", join_command(status, id, id)),
+        ("If a member is running, let it join through that:", join_command(status, id, file)),
         (f"If all members are lost, there is nothing to join; follow {LOST_HOSTS}.", ""),
     )

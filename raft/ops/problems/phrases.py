@@ -17,6 +17,7 @@ LOST_HOSTS: Final = 'the steps for lost hosts under "Back up and restore" in the
 FINISH_SQLITE: Final = (
     'Finish the upgrade of SQLite by the steps of "Replicate a SQLite database" in the manual.'
 )
+NEW_FILE: Final = "new.toml"
 NEW_NODE: Final = "a new node (raft init --join) to replace it:"
 CLIENT_PORT_REMEDY: Final = (
     "Open the leader's client port in the firewall, or correct its address (raft member move)."
@@ -91,9 +92,9 @@ def address(status: Status, other_than: str = "") -> str:
     return quote(readable(next(filter(None, found), "ADDRESS")))
 
 
-def join_command(status: Status, other_than: str = "", id: str = "new") -> str:
-    """Return the command that lets node `id` join through a member `other_than` that one."""
-    return f"raft join --config {quote(f'{id}.toml')} -e {address(status, other_than)}"
+def join_command(status: Status, other_than: str = "", file: str = NEW_FILE) -> str:
+    """Return the command that lets the node of `file` join through a member `other_than` one."""
+    return f"raft join --config {quote(file)} -e {address(status, other_than)}"
 
 
 def replace_command(status: Status, id: str) -> str:

@@ -105,6 +105,9 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         SlowCall | None, _REPORTED("A slow call that is running, or that ended in the last minute.")
     ] = None
     low_disk: Annotated[bool, _REPORTED("Whether its disk is nearly full.")] = False
+    can_free_log: Annotated[
+        bool, _REPORTED("Whether its disk is full, and has old log that it could delete.")
+    ] = False
     low_memory: Annotated[bool, _REPORTED("Whether it is short of memory.")] = False
     log_damaged: Annotated[bool, _REPORTED("Whether its log is damaged.")] = False
     log_repairing: Annotated[

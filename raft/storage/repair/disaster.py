@@ -359,7 +359,10 @@ def recover(intended: RecoveryPlan, keys: Keyring = NO_KEYS) -> None:
         StorageDamaged, StorageFailed, StorageFull: the files could not be read or written.
     """
     with claimed(intended.summary.path) as directory:
-        carry_out(intended, directory.path, directory.identity, RealFiles(keys))
+        try:
+            carry_out(intended, directory.path, directory.identity, RealFiles(keys))
+        except OSError as error:
+            raise failure(directory.path, error, "writing the recovery") from error
 
 
 def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, files: Files) -> None:
