@@ -7,10 +7,11 @@ their names often have a date or an id.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from shlex import quote
 from typing import Final
 
 from raft.ops.problems.kinds import Problem, check, check_running, declare
-from raft.ops.problems.phrases import cluster_option
+from raft.ops.problems.phrases import cluster_option, config_path
 from raft.ops.status.member import MemberStatus
 from raft.ops.status.node import Status
 
@@ -110,8 +111,8 @@ def _failed_migration(status: Status) -> Iterator[Problem]:
             "",
             f"The previous version is still in force, and the data is unchanged: {error}.",
             (
-                "If it has failed, correct it or the data, and try it first on a stopped node:",
-                "raft replay --config NODE.toml --migrate",
+                f"If it has failed, correct it or the data, and try it, with {status.id} stopped:",
+                f"raft replay --config {quote(config_path(status, status.id))} --migrate",
             ),
             (
                 "Once every node has the correction, try the switch again:",

@@ -11,7 +11,7 @@ from raft import IStateMachine
 
 @implementer(IStateMachine)
 class Notes:
-    """A state machine with two faults: `random` diverges, and a file makes snapshots fail."""
+    """A state machine with faults: `random` diverges, and files make snapshots fail or forget."""
 
     def __init__(self):
         self.notes = []
@@ -26,7 +26,7 @@ class Notes:
     def snapshot(self):
         if os.path.exists("no-snapshots"):
             raise ValueError("not now")
-        return [json.dumps(self.notes).encode()]
+        return [json.dumps([] if os.path.exists("forgetful") else self.notes).encode()]
 
     def restore(self, chunks):
         self.notes = json.loads(b"".join(chunks))

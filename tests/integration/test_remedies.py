@@ -22,8 +22,8 @@ from raft.cli.all_nodes import Row as NodeRow
 from raft.cli.status import problems_in
 from raft.ops.problems import KINDS, problems, seen_from_outside
 from tests.integration import incidents
+from tests.integration.incidents import form_of, until
 from tests.integration.incidents import scene as scene
-from tests.integration.incidents import until
 from tests.integration.test_full_disk import fill_up
 from tests.ops.statuses import PROBLEMS, status_with
 from tests.ops.test_deploy import DEPLOY, run
@@ -40,30 +40,18 @@ class Row:
         metrics: what a node reports meanwhile, if the alert does not look at `raft_problems`.
         incident: causes it in a real cluster, and follows the remedy.
         like: without an incident, the kind whose incident runs the same commands.
-        test: without either, the test that runs its commands, in a cluster of its own.
     """
 
     alert: str = "RaftProblem"
     metrics: dict[str, float] = Factory(dict)
     incident: Callable[[incidents.Scene], None] | None = None
     like: str = ""
-    test: str = ""
 
 
 CRITICAL = "RaftCriticalProblem"
 NO_LEADER = {"alert": "RaftNoLeader", "metrics": {"raft_leader_known": 0}}
 FULL = {"alert": "RaftDiskFull", "metrics": {"raft_storage_full": 1}}
 NOT_LOADED = Row("RaftCertificateNotLoaded", {"raft_tls_reload_failed": 1})
-RENEWAL = "integration/test_runbooks.py::test_a_cluster_is_deployed_and_maintained"
-FINALIZE = (
-    "integration/test_bad_calls.py::"
-    "test_with_manual_upgrades_the_first_node_rehearses_and_stays_ready"
-)
-ROWS = "objects/durable/test_indexes.py::test_corrections_and_imports_are_checked_and_name_the_rows"
-JOBS = "objects/ops/test_failed_jobs.py::test_one_command_retries_all_failed_jobs_of_a_queue"
-TIMERS = "objects/test_operator.py::test_an_operator_handles_timers_locks_and_queues"
-HOLD = "integration/test_page.py::test_the_application_is_shown_without_its_rows"
-LIMITS = "cli/test_followed_advice.py::test_the_advice_on_rows_jobs_and_limits"
 
 RUNBOOK = {
     "no-majority": Row(**NO_LEADER, incident=incidents.most_nodes_are_down),
@@ -80,18 +68,15 @@ RUNBOOK = {
     "disk-full": Row(**FULL, incident=incidents.a_disk_is_full),
     "damaged-log": Row(CRITICAL, like="directory-lost"),
     "damaged-database": Row(CRITICAL),
-    "unusable-fields": Row(CRITICAL, test=FINALIZE),
+    "unusable-fields": Row(CRITICAL, like="migration"),
     "quota-full": Row("RaftMemoryShort"),
     "held": Row(CRITICAL, incident=incidents.a_node_is_held),
-    "expired": Row("RaftCertificateEnds", {"raft_tls_expires_seconds": -1}, test=RENEWAL),
-    "snapshots-differ": Row("RaftSnapshotsDiffer", like="disputed"),
-    "snapshot-doubt": Row(
-        test="node/snapshots/test_checking.py::test_an_operator_accepts_the_loss_for_one_snapshot"
-    ),
+    "expired": Row("RaftCertificateEnds", {"raft_tls_expires_seconds": -1}, like="expires"),
+    "snapshots-differ": Row("RaftSnapshotsDiffer", like="observer"),
+    "snapshot-doubt": Row(incident=incidents.snapshots_lose_data),
     "removed": Row(incident=incidents.a_node_was_removed),
     "no-cluster": Row(incident=incidents.a_new_node_waits),
-    # Its only command is `raft status`, which every incident runs.
-    "election": Row(**NO_LEADER, like="no-majority"),
+    "election": Row(**NO_LEADER, like="observer"),
     "unreachable": Row(incident=incidents.a_node_is_down),
     # Only the command line can tell it from `unreachable`, which is what the nodes report.
     "cut-off": Row("RaftVoterMissing", {"raft_voters": 3, "raft_voters_up": 2}, like="unreachable"),
@@ -102,21 +87,22 @@ RUNBOOK = {
     "failed-command": Row(),
     "ticks": Row(),
     "switch-paused": Row(),
-    "migration": Row(test=FINALIZE),
-    "rehearsal": Row(test=ROWS),
+    "migration": Row(incident=incidents.a_migration_fails),
+    "rehearsal": Row(like="migration"),
     "shrinking": Row(),
     "migrating": Row(),
     "index-fault": Row(),
-    # Every incident begins with its only command, `raft transfer`.
-    "observer": Row(like="unreachable"),
+    "observer": Row(incident=incidents.faults_are_added_to_a_real_status),
     "indexing": Row(),
-    "index-rows": Row("RaftIndexRows", test=ROWS),
-    "timers-held": Row("RaftTimersHeld", {"raft_timers_held": 1}, test=HOLD),
-    "limit": Row("RaftLimitNear", {"raft_limit_used": 75, "raft_limit_maximum": 100}, test=LIMITS),
-    "backlog": Row("RaftJobBacklog", {"raft_queue_oldest_seconds": 600}, test=TIMERS),
-    "timers": Row("RaftTimersFailing", {"raft_failing_timers": 2}, test=TIMERS),
-    "orphaned-timers": Row(test=TIMERS),
-    "jobs": Row("RaftJobsFailed", {"raft_failed_jobs": 2}, test=JOBS),
+    "index-rows": Row("RaftIndexRows", like="migration"),
+    "timers-held": Row("RaftTimersHeld", {"raft_timers_held": 1}, like="timers"),
+    "limit": Row("RaftLimitNear", {"raft_limit_used": 75, "raft_limit_maximum": 100}, like="jobs"),
+    "backlog": Row("RaftJobBacklog", {"raft_queue_oldest_seconds": 600}, like="jobs"),
+    "timers": Row("RaftTimersFailing", {"raft_failing_timers": 2}, incidents.timers_fail),
+    "orphaned-timers": Row(like="timers"),
+    "jobs": Row(
+        "RaftJobsFailed", {"raft_failed_jobs": 2}, incidents.jobs_fail_and_reach_their_limit
+    ),
     "engine-paused": Row(),
     "engines": Row(),
     "other-release": Row(),
@@ -132,10 +118,10 @@ RUNBOOK = {
     "snapshot": Row("RaftSnapshotFails", incident=incidents.snapshots_fail),
     "snapshot-form": Row(),
     "snapshot-unchecked": Row(like="snapshot"),
-    "authority": Row("RaftAuthoritiesDiffer", test=RENEWAL),
-    "expires": Row(test=RENEWAL),
+    "authority": Row("RaftAuthoritiesDiffer", incident=incidents.a_node_misses_a_new_authority),
+    "expires": Row(incident=incidents.a_certificate_expires),
     "client-expires": Row(
-        "RaftClientCertificateEnds", {"raft_tls_client_expires_seconds": 9}, test=RENEWAL
+        "RaftClientCertificateEnds", {"raft_tls_client_expires_seconds": 9}, like="expires"
     ),
     "access": Row("RaftAccessFilesDiffer"),
     "access-file": NOT_LOADED,
@@ -189,23 +175,36 @@ def test_each_command_names_the_cluster_and_the_keys_and_some_test_runs_it(kind)
             assert "--cluster" in words, line
         if "--encryption-keys" in options:
             assert {"--encryption-keys", "--config"} & set(words), line
-    assert bool(commands) <= bool(row.incident or row.like or row.test)
-    assert not row.like or RUNBOOK[row.like].incident
-    if row.test:
-        file, name = row.test.split("::")
-        assert f"def {name}(" in (ROOT / "tests" / file).read_text()
+    incident = RUNBOOK[row.like].incident if row.like else row.incident
+    assert set(map(form_of, commands)) <= (incident.forms if incident else set())
+
+
+INCIDENTS = {kind: row.incident for kind, row in RUNBOOK.items() if row.incident}
+
+
+def test_some_incident_runs_each_command_that_any_variant_of_a_remedy_has():
+    files = [*ROOT.glob("raft/ops/problems/*.py"), *ROOT.glob("raft/*/monitoring.py")]
+    texts = {text for each in files for text in re.findall('"(raft [^"]+)"', each.read_text())}
+    # The name of a group alone is the prefix by which its commands are postponed.
+    printed = {form_of(re.sub("{.*?}", " ", each)) for each in texts} - {"raft member"}
+    assert "raft recover --survey" in printed
+    assert printed <= {form for each in INCIDENTS.values() for form in each.forms}
 
 
 @pytest.mark.integration
 @pytest.mark.deep
 @pytest.mark.no_fork
 @pytest.mark.deadline(300)
-@pytest.mark.parametrize("kind", [kind for kind, row in RUNBOOK.items() if row.incident])
+@pytest.mark.parametrize(
+    ("kind", "scene"),
+    [pytest.param(kind, it.machine, id=kind) for kind, it in INCIDENTS.items()],
+    indirect=["scene"],
+)
 def test_the_printed_commands_run_and_end_the_problem(kind, scene):
     RUNBOOK[kind].incident(scene)
     scene.is_over(kind)
-    assert scene.printed <= scene.followed
-    assert "first" in scene.raft("read 0")
+    assert scene.printed | INCIDENTS[kind].forms <= scene.followed
+    assert scene.has_its_data()
 
 
 # Two problems at once.
