@@ -95,11 +95,8 @@ def rejoin(
         if row and not is_joining:
             _check_majority(rows, led, id)
         _check_space(node, own, led)
-        if (has_data or (row and not is_joining)) and not (yes or sys.stdin.isatty()):
-            raise BadConfiguration(
-                f"this takes {id} out of the cluster and sets its data aside. There is no terminal "
-                "at which to confirm that, so nothing was done; give --yes"
-            )
+        if not yes and (has_data or (row and not is_joining)):
+            _require_terminal(id)
         consent.ask(cluster, yes, name, f"let {id} join again without its present data?")
         stack.enter_context(_naming_steps(done, learner))
         if row and not (own and is_joining):
@@ -142,6 +139,14 @@ def _check_majority(rows: list[Row], led: dict[str, Any], id: str) -> None:
     is_disputed = "the nodes' data differ, and no majority agrees" if led["disputed"] else ""
     if reason := is_disputed or reason_to_keep(rows, id):
         raise Refused(f"nothing was done, because {reason}; see `raft status`")
+
+
+def _require_terminal(id: str) -> None:
+    if not sys.stdin.isatty():
+        raise BadConfiguration(
+            f"this takes {id} out of the cluster and sets its data aside. There is no terminal at "
+            "which to confirm that, so nothing was done; give --yes"
+        )
 
 
 def _check_space(node: NodeConfig, own: dict[str, Any], led: dict[str, Any]) -> None:

@@ -103,7 +103,7 @@ from raft.sqlite.products import Selected, refuse_product, source_of
 from raft.sqlite.queries import Queries, answer_to, statement_of
 from raft.sqlite.recent_functions import missing_function
 from raft.sqlite.rules import may_command, query_refusal, refuse_words
-from raft.sqlite.snapshots import copy_of, snapshot_of
+from raft.sqlite.snapshots import as_lack_of_space, copy_of, snapshot_of
 from raft.sqlite.statements import (
     ResultBudget,
     local_failure,
@@ -778,16 +778,8 @@ class SQLiteDatabase:
         return ChecksumView(self.path, WAL_BYTES)
 
     def _checkpoint(self) -> tuple[int, int]:
-        try:
+        with as_lack_of_space(self._directory):
             ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)")
-        except StateMachineFailed as failure:
-            if not ids.is_full(failure):
-                raise
-            # The commits stay in the `-wal` file, and the node runs on.
-            raise StorageFull(
-                f"{self._directory}: no space while merging the log of the database; free "
-                "some space on that disk"
-            ) from failure
         return done, frame_count
 
     def query(self, query: Value) -> Value:

@@ -13,13 +13,15 @@ import os
 import sqlite3
 import struct
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final
 
+from raft.errors import StateMachineFailed, StorageFull
 from raft.sqlite.damage import check_pages
 from raft.sqlite.files import close_unused_descriptors, connection, descriptor_of, wal_of
+from raft.sqlite.ids import is_full
 
 CHUNK_BYTES: Final = 256 * 1024
 """A multiple of every page size."""
@@ -130,3 +132,17 @@ class _Frames:
             if salt == self._salt:
                 return page, frame[_FRAME_HEADER.size :]
         raise OSError(f"{self._file.name} was changed at byte {offset} while it was read")
+
+
+@contextmanager
+def as_lack_of_space(directory: Path) -> Iterator[None]:
+    """Raise `StorageFull` for a checkpoint on a full disk, which is no reason to stop the node."""
+    try:
+        yield
+    except StateMachineFailed as failure:
+        if not is_full(failure):
+            raise
+        raise StorageFull(
+            f"{directory}: no space while merging the log of the database; free some space on "
+            "that disk"
+        ) from failure

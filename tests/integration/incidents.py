@@ -516,12 +516,12 @@ def a_migration_fails(scene):
     scene.raft("""data set prices water '"free"'""")
     scene.deploy(MIGRATING_RELEASE, *scene.nodes)
     commands = scene.remedy("migration")
-    scene.raft("""data set prices water '"0"'""")
+    corrected = MIGRATING_RELEASE.replace("prices, int)", "prices, len)")
+    (scene.path / "shop.py").write_text(corrected)
     id = Path(shlex.split(commands["raft replay"])[3]).stem
     scene.stop(id)
     scene.follow(commands["raft replay"])
-    scene.nodes[id].start()
-    scene.raft(f"member can-stop {id} --wait 60")
+    scene.deploy(corrected, *scene.nodes)
     scene.follow(commands["raft upgrade finalize"])
 
 
