@@ -34,7 +34,7 @@ def value_of(rng, depth):
         lambda: dict(zip(rng.sample(["name", "a", "b", 1], 3), some(), strict=False)),
         lambda: {at: {"name": rng.choice(LEAVES), "a": at} for at in range(rng.choice([5, 70]))},
         lambda: [[rng.choice(LEAVES), at] for at in range(5)],
-        lambda: Row(rng.random(), *some(1)),
+        lambda: Row("", *some(1)),
         lambda: set(rng.sample(["a", "b", 1, 2, (1, 2)], 2)),
     ]
     return rng.choice(makers)() if depth and rng.random() < 0.8 else rng.choice(LEAVES)
@@ -77,6 +77,14 @@ def test_two_rows_cannot_swap_their_keys(size):
     rows = {number: number for number in range(size)}
     swapped = (rows | {0: at, at: 0} for at in range(1, min(size, 20)))
     assert checksum(rows) not in map(checksum, swapped)
+
+
+def test_the_list_of_a_nested_object_belongs_to_its_row():
+    def users(*roles):
+        return {number: Row("", Row("", each)) for number, each in enumerate(roles)}
+
+    others = users(["admin"], [], []), users(["admin"], [], ["admin"]), users([], ["admin"], [])
+    assert len({checksum(each) for each in (users(["admin"], ["admin"], []), *others)}) == 4
 
 
 def test_rows_that_refer_to_each_other_equal_their_copies():

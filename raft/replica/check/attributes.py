@@ -289,7 +289,8 @@ def _mark(value: Any) -> object:
             return id(value), size
         inner = tuple(dict.values(value))
     elif _is_helper(kind):
-        inner = tuple(own_fields(value).values())
+        # A query may change a field that its class declares as transient.
+        inner = tuple(fields(value).values())
     return id(value), [it if type(it) in ATOMS else id(it) for it in inner]
 
 

@@ -95,14 +95,20 @@ def has_columns(place: str) -> bool:
 
 
 class _At(NamedTuple):
-    """The position of the walk. It `is_inner` if it is within an object with fields."""
+    """The position of the walk.
+
+    Attributes:
+        is_inner: whether it is within an object with fields.
+        is_shallow: whether it is within an object that gets a turn of its own later.
+    """
 
     place: str
     depth: int = 0
     is_inner: bool = False
+    is_shallow: bool = False
 
     def below(self, step: str) -> _At:
-        return _At(self.place + step, self.depth + 1, self.is_inner)
+        return _At(self.place + step, self.depth + 1, self.is_inner, self.is_shallow)
 
 
 class _MayHaveCycle(Exception):
@@ -150,7 +156,8 @@ class Survey:
         self.used_words: set[str] = set()
         self.is_cyclic = self._has_skipped = False
         self._is_in_batches, self._open_ids = is_in_batches, set[int]()
-        self._seen = defaultdict[str, dict[int, object]](dict)
+        self._seen = defaultdict[str, dict[int, int]](dict)
+        self._kept_alive: Batch = []
         self._waiting = defaultdict[str, Batch](list)
         [mark], linked = self._marks(_At(self._root), [value], self._no_paths(1)), set[int]()
         while self._waiting:
@@ -332,29 +339,37 @@ class Survey:
     def _records(self, at: _At, records: Batch, paths: Batch) -> Batch:
         """Objects may refer to each other, so one within another gets a turn of its own later.
 
-        Where it occurs, only its own values stand for it. So links need no recursion, and the order
-        of the visits does not matter.
+        Where it occurs, its values and containers stand for it, but the objects within those count
+        only with their own values. So links need no recursion, and the order of the visits does not
+        matter.
         """
         self.records[at.place, type(records[0])] = records[0]
         columns = field_columns(records)
-        if at.is_inner and any(later := _have(_is_not_flat, columns, len(records))):
+        if at.is_shallow:
+            for name, column in columns.items():
+                if any(map(_is_link, set(map(type, column)))):
+                    columns[name] = [... if _is_link(type(each)) else each for each in column]
+        elif at.is_inner and any(later := _have(_is_not_flat, columns, len(records))):
             return _by_group(later, partial(self._inner_records, at), records, paths)
         return self._fields(at, columns, paths, len(records))
 
     def _inner_records(self, at: _At, is_later: bool, records: Batch, paths: Batch) -> Batch:
-        columns = field_columns(records)
         if not is_later:
-            return self._fields(at, columns, paths, len(records))
+            return self._fields(at, field_columns(records), paths, len(records))
         kind = type(records[0])
         place = f"{self._root} -> {kind.__name__}{'' if has_columns(at.place) else INSIDE}"
+        # Many rows may refer to one large object, so it is read only once.
         seen = self._seen[place]
-        if new := {id(each): each for each in records if id(each) not in seen}:
-            seen |= new
-            self._waiting[place] += new.values()
-        for name, column in columns.items():
-            if any(map(_is_link, set(map(type, column)))):
-                columns[name] = [... if _is_link(type(each)) else each for each in column]
-        return self._fields(at.below(INSIDE), columns, [], len(records))
+        if new := [*{id(each): each for each in records if id(each) not in seen}.values()]:
+            self._waiting[place] += new
+            self._kept_alive += new
+            # The mark must not depend on the containers through which the walk has come first.
+            outer, self._open_ids = self._open_ids, set()
+            inside = _At(at.place + INSIDE, is_shallow=True)
+            marks = self._fields(inside, field_columns(new), [], len(new))
+            seen.update(zip(map(id, new), marks, strict=True))
+            self._open_ids = outer
+        return list(map(seen.__getitem__, map(id, records)))
 
     def _fields(self, at: _At, columns: dict[str, Batch], paths: Batch, count: int) -> Batch:
         at = at._replace(is_inner=True)
