@@ -87,8 +87,7 @@ def rejoin(
     if own and row and row["connected"] and not is_joining and own["role"] != "diverged":
         text = f"{id} is a running member, so nothing was done. To replace its data, stop it first."
         return print_result(as_json, text, change=None, id=id)
-    if own and not (is_joining or _is_empty(own)):
-        raise Refused(f"{id} is running with its former data; stop it, and run this again")
+    _check_stopped(id, own, row)
     done: list[str] = []
     with ExitStack() as stack:
         has_data = not own and _lock(node, led["cluster_id"], stack)
@@ -132,6 +131,17 @@ def _leader_status(rows: list[Row]) -> dict[str, Any]:
     if not leaders:
         raise Refused(f"nothing was done, because {obstacle(rows)}. Keep the node's data directory")
     return max(leaders, key=lambda each: each["term"])
+
+
+def _check_stopped(id: str, own: dict[str, Any], row: dict[str, Any] | None) -> None:
+    """Raise `Refused` if the node may be running with its data. `row` is the leader's view."""
+    if not own and row and row["connected"]:
+        raise Refused(
+            f"nothing was done, because the leader is still connected with {id}, although {id} "
+            "does not answer here. Stop the node, and run this again on its host"
+        )
+    if own and not (_is_empty(own) or (row and row["role"] == "joining")):
+        raise Refused(f"the node {id} is running with its former data; stop it, and run this again")
 
 
 def _check_majority(rows: list[Row], led: dict[str, Any], id: str) -> None:

@@ -19,7 +19,9 @@ from attrs import Factory, frozen
 
 from raft.cli import main
 from raft.cli.all_nodes import Row as NodeRow
+from raft.cli.rejoin import _check_stopped
 from raft.cli.status import problems_in
+from raft.errors import Refused
 from raft.ops.problems import KINDS, problems, seen_from_outside
 from tests.integration import incidents
 from tests.integration.incidents import form_of, until
@@ -337,6 +339,13 @@ def test_rejoin_refuses_what_is_unsafe_and_finishes_when_it_is_run_again(scene):
     assert "must list no members" in scene.raft(rejoin, fails=True)
     scene.delete_members("node3")
     assert "nothing was done" in scene.raft(rejoin)
+    # Seen from another host, the node has no data directory and does not answer.
+    nowhere = f'clients = "unix:{scene.path}/absent.sock"'
+    copy = re.sub(r"(?m)^clients = .*", nowhere, node.config_path.read_text())
+    copy = re.sub(r"data_directory = .*", 'data_directory = "absent"', copy)
+    (scene.path / "copy.toml").write_text(copy)
+    said = scene.raft("rejoin -c copy.toml --yes --cluster orders --wait 1", fails=True)
+    assert "still connected" in " ".join(said.split())
     scene.stop("node2", "node3")
     assert "Nothing was done" in scene.raft(rejoin, fails=True)
     assert not [*scene.path.glob("*before-rejoin*")]
@@ -356,6 +365,19 @@ def test_rejoin_refuses_what_is_unsafe_and_finishes_when_it_is_run_again(scene):
     (old,) = scene.path.glob("*before-rejoin*")
     assert (old / "identity").exists()
     assert "first" in scene.raft(f"read 0 --consistency local -e {node.address}")
+
+
+def test_rejoin_does_not_capitalise_the_id_of_a_node():
+    with pytest.raises(Refused, match="node a is running with its former data"):
+        _check_stopped("a", {"members": [{"id": "a"}]}, None)
+
+
+@pytest.mark.deep
+@with_processes
+def test_rejoin_adds_a_node_that_already_runs_with_an_empty_directory(scene):
+    scene.wipe("node3")
+    scene.problem("refused")
+    assert "node3 has joined again" in scene.raft("rejoin -c node3.toml --yes --cluster orders")
 
 
 @pytest.mark.deep
