@@ -155,3 +155,33 @@ def test_a_timer_that_may_have_a_moved_key_is_refused_with_the_line_to_add(comma
         migrated(first, source, NEW_KEYS)
     line = str(caught.value).split("`")[1]
     assert migrated(first, source, f"{NEW_KEYS}; {line}").see("[*self.invoices]") == [101]
+
+
+def clinic_with_timer(parameters, arguments, command):
+    source = CLINIC.replace("key: int", parameters) % command
+    book = "self.visits.update({1: '', 7: ''}); self.invoices[1] = ''"
+    return Release(source).do(f"{book}; self.start_timer('t', 9, self.remind, {arguments})"), source
+
+
+@pytest.mark.parametrize(
+    ("parameters", "arguments", "command"),
+    [
+        ("visit: int, invoice: int", "1, 1", "self.visits[visit] = str(invoice)"),
+        ("visit: int, invoice: int", "7, 1", "self.visits[visit] = str(invoice)"),
+        ("pair: tuple[int, int]", "(1, 1)", "self.visits[pair[0]] = str(pair[1])"),
+        ("texts: dict[int, str]", "{1: 'late'}", "self.invoices.update(texts)"),
+    ],
+)
+def test_a_moved_key_is_found_among_the_other_values_of_a_timer(parameters, arguments, command):
+    with pytest.raises(SwitchFailed, match="former key of invoices"):
+        migrated(*clinic_with_timer(parameters, arguments, command), NEW_KEYS)
+
+
+def test_the_refusal_names_each_argument_that_may_be_the_moved_key():
+    with pytest.raises(SwitchFailed, match="as visit or invoice;"):
+        migrated(*clinic_with_timer("visit: int, invoice: int", "1, 1", "pass"), NEW_KEYS)
+
+
+def test_a_timer_with_the_key_of_another_table_may_have_values_of_other_types():
+    first, source = clinic_with_timer("key: int, text: str", "1, 'due'", "self.visits[key] = text")
+    assert migrated(first, source, NEW_KEYS).see("[*self.invoices]") == [101]
