@@ -2,6 +2,7 @@
 
 import random
 import threading
+import uuid
 from collections import defaultdict
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
@@ -85,6 +86,12 @@ def test_the_list_of_a_nested_object_belongs_to_its_row():
 
     others = users(["admin"], [], []), users(["admin"], [], ["admin"]), users([], ["admin"], [])
     assert len({checksum(each) for each in (users(["admin"], ["admin"], []), *others)}) == 4
+
+
+def test_an_iterator_counts_with_its_position_and_its_end():
+    next(advanced := iter(range(1000)))
+    assert checksum(advanced) == checksum(iter(range(1, 1000))) != checksum(iter(range(1, 500)))
+    assert checksum(ids := iter(uuid.uuid4, None)) == checksum(ids)
 
 
 def test_rows_that_refer_to_each_other_equal_their_copies():

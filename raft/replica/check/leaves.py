@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
 from itertools import count, islice, repeat
-from operator import attrgetter, methodcaller
+from operator import attrgetter, length_hint, methodcaller
 from types import EllipsisType
 from typing import Any, Final
 
@@ -114,8 +114,10 @@ def is_iterator(kind: type) -> bool:
     """Return whether `kind` is a generator, or another of Python's own iterators.
 
     The objects of libraries that have `__next__` are mostly helpers, such as files and parsers.
+    The result of `iter(function, sentinel)` has no position of its own.
     """
-    return kind.__module__ in ("builtins", "itertools") and hasattr(kind, "__next__")
+    is_own = kind.__module__ in ("builtins", "itertools") and kind.__name__ != "callable_iterator"
+    return is_own and hasattr(kind, "__next__")
 
 
 def copy_of(value: Any) -> Any:
@@ -128,7 +130,7 @@ def copy_of(value: Any) -> Any:
 
 def _next_items(iterator: Iterable[Any]) -> tuple[None, Batch]:
     """Two iterators at one position may be built differently, so only their items count."""
-    return None, list(islice(copy_of(iterator), _COMPARED_ITEMS))
+    return None, [length_hint(iterator), *islice(copy_of(iterator), _COMPARED_ITEMS)]
 
 
 def contents(kind: Any, values: Batch) -> list[Sequence[Any] | None]:

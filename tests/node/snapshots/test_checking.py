@@ -292,6 +292,17 @@ async def test_a_kept_log_leaves_the_space_for_a_snapshot(nodes, monkeypatch, wa
     await until(lambda: (nodes.path / "a/kept-room").exists() is (way_out == "accept"))
 
 
+@pytest_twisted.ensureDeferred
+async def test_the_reserved_space_goes_to_a_snapshot_of_the_leader(nodes):
+    node, room = await started(nodes, Forgets(), "a"), nodes.path / "a/kept-room"
+    await until(room.exists)
+    node.components.snapshots.make_room_for_leader()
+    await until(lambda: not room.exists())
+    node.components.snapshots.run_checks()
+    await node.components.snapshots.idle()
+    assert not room.exists()
+
+
 @pytest.mark.parametrize("machine", [Counts, Forgets])
 @pytest_twisted.ensureDeferred
 async def test_a_restart_snapshot_is_checked(nodes, monkeypatch, machine):

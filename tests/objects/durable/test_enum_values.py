@@ -117,6 +117,14 @@ def test_any_job_that_a_helper_has_built_keeps_its_meaning(job, home, install, m
     first.then(code)
 
 
+@pytest.mark.parametrize("job", ["Page(Rank.HIGH)", "{'rank': Rank.HIGH}"])
+def test_a_namesake_is_not_taken_for_a_class_that_has_not_moved(job, install):
+    install("paging", helpers(FIRST, job).replace("(Refusal)", ""))
+    install("other", helpers(INSERTED, job).replace("(Refusal)", ""))
+    code = using("from paging import job; from other import Page, Rank")
+    Release(code).do("self.enqueue('pages', job())").then(code)
+
+
 def test_the_enum_of_a_plain_job_is_recorded_by_each_release_and_not_by_each_job(
     install, monkeypatch
 ):
