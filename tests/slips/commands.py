@@ -20,6 +20,7 @@ member promote $n2
 member remove $n2 --yes
 member replace $n2 n3 127.0.0.1:1 127.0.0.1:2 --yes
 join --config N --replace $n2 --yes --wait 0.2
+rejoin --config $N --yes --wait 0.2
 transfer $node1
 snapshot $node1
 version

@@ -46,7 +46,16 @@ def raft(capfd, monkeypatch, tmp_path):
         with open(os.devnull) as nothing:
             monkeypatch.setattr("sys.stdin", nothing)
             # These commands run the reactor, which a process can do only once.
-            if words[0] in ("member", "join", "restore", "skip", "upgrade", "worker", "bench"):
+            if words[0] in (
+                "member",
+                "join",
+                "rejoin",
+                "restore",
+                "skip",
+                "upgrade",
+                "worker",
+                "bench",
+            ):
                 program = Path(sys.executable).with_name("raft")
                 code = subprocess.run([program, *words], stdin=nothing, timeout=60).returncode
             else:
