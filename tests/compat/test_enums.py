@@ -4,12 +4,17 @@
 `make_restored` has written `enums-restored.backup`. Never write them again.
 """
 
+import enum
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from raft.errors import BadConfiguration, RaftError
+from raft.objects.release.describing import describe, served_from
+from raft.objects.release.description import read
 from raft.testing import InProcessCluster
+from tests.compat import plain_jobs_class
 from tests.objects.loading import load
 
 SOURCE = """
@@ -78,3 +83,20 @@ def test_a_backup_opens_and_has_a_history_afterwards(number):
         for edit in ("SOFT = 1; LOUD = 2", "SOFT = 2; LOUD = 1"), ("DOWN = 2", "ANY = 2"):
             with pytest.raises(BadConfiguration, match="explicit values"):
                 cluster.deploy(migrating(*edit))
+
+
+@pytest.mark.parametrize("is_renumbered", [False, True])
+def test_the_history_of_a_job_that_is_not_a_record_is_read(monkeypatch, is_renumbered):
+    if is_renumbered:
+        rank = enum.IntEnum("Rank", "LOW MID HIGH", module=plain_jobs_class.__name__)
+        monkeypatch.setattr(plain_jobs_class, "Rank", rank)
+    app = load("class Pager(Durable):\n    @command\n    def other(self) -> None: ...").Pager
+    refusal = pytest.raises(RaftError, match="MID has the value 2")
+    with InProcessCluster(app, nodes=1) as cluster, refusal if is_renumbered else nullcontext():
+        restore(cluster, 2)
+
+
+def test_the_enums_of_a_description_are_read_and_written_with_the_same_bytes():
+    stored = Path(__file__).with_name("release-3-enums.json").read_bytes()
+    assert read(stored).enums
+    assert describe(served_from(plain_jobs_class.Pager())).text().encode() == stored
