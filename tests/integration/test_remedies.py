@@ -17,6 +17,7 @@ import pytest
 import yaml
 from attrs import Factory, frozen
 
+import raft
 from raft.cli import main
 from raft.cli.all_nodes import Row as NodeRow
 from raft.cli.rejoin import _check_stopped
@@ -30,7 +31,7 @@ from tests.integration.test_full_disk import fill_up
 from tests.ops.statuses import PROBLEMS, status_with
 from tests.ops.test_deploy import DEPLOY, run
 
-ROOT = Path(__file__).parents[2]
+PACKAGE = Path(raft.__file__).parent
 
 
 @frozen
@@ -185,7 +186,7 @@ INCIDENTS = {kind: row.incident for kind, row in RUNBOOK.items() if row.incident
 
 
 def test_some_incident_runs_each_command_that_any_variant_of_a_remedy_has():
-    files = [*ROOT.glob("raft/ops/problems/*.py"), *ROOT.glob("raft/*/monitoring.py")]
+    files = [*PACKAGE.glob("ops/problems/*.py"), *PACKAGE.glob("*/monitoring.py")]
     texts = {text for each in files for text in re.findall('"(raft [^"]+)"', each.read_text())}
     # The name of a group alone is the prefix by which its commands are postponed.
     printed = {form_of(re.sub("{.*?}", " ", each)) for each in texts} - {"raft member"}
