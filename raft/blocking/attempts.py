@@ -56,17 +56,22 @@ class _Attempt:
         except RaftError as error:
             pass_on(error)
             self.wait, self.outcome = None, error
+        self.release()
         if isinstance(self.outcome, Dialled):
             self.ownership = Ownership(self.outcome.connected)
-        else:
-            self.ownership = None if self.wait is None else Ownership(self.wait[0])
+        elif self.wait is not None:
+            self.ownership = Ownership(self.wait[0])
+
+    def release(self) -> None:
+        if self.ownership is not None:
+            self.ownership.release()
+            self.ownership = None
 
     def has_lost_socket(self) -> bool:
         return self.ownership is not None and not self.ownership.verify()
 
     def close(self) -> None:
-        if self.ownership is not None:
-            self.ownership.verify()
+        self.release()
         self.steps.close()
         if isinstance(self.outcome, Dialled):
             self.outcome.connected.close()
@@ -140,6 +145,7 @@ class Attempts:
             _advance(taken, left)
         for each in own:
             if isinstance(dialled := each.outcome, Dialled):
+                each.release()
                 taken.remove(each)
                 _drop(taken, lambda other: other.address == address)
                 return dialled

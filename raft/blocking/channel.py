@@ -354,7 +354,7 @@ class Channel:
 
     def _close(self, reason: str | OSError) -> None:
         self.is_retired = True
-        self._ownership.verify()
+        self._ownership.release()
         if not self._lost:
             self._lost = reason
             # Closing alone would not wake a thread that waits for the socket.

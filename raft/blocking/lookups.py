@@ -45,7 +45,7 @@ class _Lookup:
         with suppress(IndexError):
             while True:
                 waiter, ownership = self.waiters.pop()
-                ownership.verify()
+                ownership.release()
                 with waiter, suppress(OSError):
                     waiter.shutdown(socket.SHUT_WR)
 

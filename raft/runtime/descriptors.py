@@ -17,16 +17,24 @@ class Ownership:
         """Watch `owned` for as long as this object lives."""
         self._socket, self._file = owned, _file_of(owned)
         # The garbage collector and the interpreter's exit close sockets too.
-        weakref.finalize(self, _verify, owned, self._file)
+        self._finalizer = weakref.finalize(self, _verify, owned, self._file)
 
     def verify(self) -> bool:
         """Return whether the socket still has its descriptor. If not, it forgets the number."""
         return _verify(self._socket, self._file)
 
+    def release(self) -> None:
+        """Verify the socket for the last time.
+
+        Otherwise a finalizer does that, and Python discards a Ctrl-C that arrives in a finalizer.
+        """
+        self._finalizer()
+
     def close(self) -> None:
         """Close the descriptor, if it is still that of the socket."""
         if self.verify():
             self._socket.close()
+        self.release()
 
 
 def _verify(owned: socket.socket, file: tuple[int, ...] | None) -> bool:

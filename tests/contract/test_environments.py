@@ -11,8 +11,10 @@ import subprocess
 import sys
 import textwrap
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partialmethod
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -21,7 +23,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from raft.aio import AsyncClient, AsyncCoordination
-from raft.blocking import BlockingCoordination
+from raft.blocking import BlockingClient, BlockingCoordination
 from raft.errors import AlreadyHeld, LeaseLost
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import IS_INTERRUPTED, interrupted_at, until
@@ -362,3 +364,20 @@ def test_a_daemon_keeps_the_descriptors_that_it_opens(
 ) -> None:
     output = said(address, DAEMON.format(kind=kind, fork=fork, use=use))
     assert ("has closed the client's file descriptors" in output) is is_refused
+
+
+def test_a_blocking_client_runs_no_finalizer_which_would_swallow_ctrl_c(address, monkeypatch):
+    gc.collect()
+    ran = []
+    monkeypatch.setattr(weakref.finalize, "__call__", partialmethod(noted_call, ran))
+    with BlockingClient(address.replace("127.0.0.1", "localhost"), timeout_seconds=30) as client:
+        client.read(["get", "finalizers"])
+    del client
+    gc.collect()
+    assert ran
+    assert not any(ran)
+
+
+def noted_call(finalizer, ran, dead_reference=None, call=weakref.finalize.__call__):
+    ran.append(dead_reference)
+    return call(finalizer)
