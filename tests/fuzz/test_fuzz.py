@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import math
-import sys
 import time
 import tracemalloc
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raft.replica.snapshot_format import Header, unwrap, wrap
+from raft.runtime.profiling import set_profile
 from tests.fuzz import corpora
 from tests.fuzz.targets import TARGETS
 
@@ -41,11 +41,11 @@ def counted_calls() -> Iterator[list[int]]:
         if event in ("call", "c_call"):
             count[0] += 1
 
-    sys.setprofile(profile)
+    set_profile(profile)
     try:
         yield count
     finally:
-        sys.setprofile(None)
+        set_profile(None)
 
 
 @pytest.mark.parametrize("name", TARGETS)

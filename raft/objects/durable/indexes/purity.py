@@ -12,6 +12,7 @@ from typing import Any, Final
 from raft.errors import CommandError
 from raft.objects.durable.indexes.definition import Definition
 from raft.objects.isolation.libraries import is_application
+from raft.runtime.profiling import set_profile
 
 WATCHED_EVENTS: Final = 2000
 """How many calls and returns are watched. That is slow, and may delay an interrupt."""
@@ -31,6 +32,7 @@ def watch_purity(definition: Definition, own_module: str) -> None:
         nonlocal events_left
         events_left -= 1
         if events_left <= 0:
+            # Not `set_profile`, whose protection this event still needs.
             sys.setprofile(None)
         if event == "c_call" and called.__qualname__ in _IMPURE_BUILTINS:
             definition.is_impure = True
@@ -44,10 +46,10 @@ def watch_purity(definition: Definition, own_module: str) -> None:
             found = function(key, row)
         elif not used:
             try:
-                sys.setprofile(observe)
+                set_profile(observe)
                 found = function(key, row)
             finally:
-                sys.setprofile(None)
+                set_profile(None)
                 if events_left <= 0 and not used:
                     definition.function = function
         if used:

@@ -28,6 +28,7 @@ from raft.objects.durable.migrations.former_rows import is_record, stored_value
 from raft.objects.durable.values.converters import FormerValue
 from raft.objects.durable.values.pydantic_support import changes_values, validates_fields
 from raft.objects.durable.values.record_classes import record_class
+from raft.runtime.profiling import set_profile
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__")
 _VALIDATORS: Final = ("model_validate", "model_validate_json", "validate_python", "validate_json")
@@ -102,13 +103,15 @@ class ConstructorWatch:
         """Begin, unless there is nothing to watch."""
         if self.classes and not self._is_on:
             self._is_on, self._other = True, sys.getprofile()
-            sys.setprofile(self._hear)
+            set_profile(self._hear)
 
     def stop(self) -> None:
         """End, and give the thread back to the application's profiler, if it has one."""
         if self._is_on:
             self._is_on = False
-            sys.setprofile(self._other if callable(self._other) else None)
+            set_profile(None)
+            if callable(self._other):
+                sys.setprofile(self._other)
             if hasattr(self._other, "enable"):
                 self._other.enable()
 
