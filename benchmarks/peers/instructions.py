@@ -1,6 +1,6 @@
 """Counts the instructions and system calls of one operation in the nodes and the client.
 
-    python benchmarks/peers/instructions.py [W3n W4l W4p W4c W1 command] [--against CHECKOUT]
+    python benchmarks/peers/instructions.py [W3n W4l W4p W4c W1 W5 ...] [--against CHECKOUT]
 
 It needs Linux and valgrind. Three nodes and a client run under callgrind. They read the time from a
 file that this program advances, and it lets their reactors run one at a time, in a fixed order. So
@@ -121,11 +121,14 @@ class Cluster:
         """Send a line to the client, and return its answer. A failed call ends the client."""
         self.advance(ROUND_SECONDS)
         print(request, file=self.client.stdin, flush=True)
-        self.processes["client"].wait_until_idle()
-        self.advance(0)
-        while not is_readable(self.client.stdout):
-            self.advance(ROUND_SECONDS)
-        return str(self.client.stdout.readline().strip())
+        seconds = 0.0
+        while True:
+            # A blocking client does not wait for its turn.
+            self.processes["client"].wait_until_idle()
+            if is_readable(self.client.stdout):
+                return str(self.client.stdout.readline().strip())
+            self.advance(seconds)
+            seconds = ROUND_SECONDS
 
     def settle(self, machine: str) -> str:
         """Write until the cluster's start is over, and return the leader."""
@@ -134,7 +137,7 @@ class Cluster:
         leader = self.ask("leader")
         self.processes = {id: self.processes[id] for id in (leader, "client", *self.processes)}
         for _ in range(round(START_SECONDS / STEP_SECONDS)):
-            self.ask("W3n" if machine == "kv" else "command")
+            self.ask(next(name for name, it in WORKLOADS.items() if it.machine == machine))
             self.advance(STEP_SECONDS)
         return leader
 

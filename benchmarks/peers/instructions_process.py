@@ -15,6 +15,8 @@ import socket
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial, partialmethod
 from operator import getitem
 from pathlib import Path
@@ -40,7 +42,9 @@ WORKLOADS = {
     "W4p": Workload("kv", 1000, 10),
     "W4c": Workload("kv", 1000, 10),
     "W1": Workload("kv", 1000, 10),
+    "W5": Workload("kv", 1, 20),
     "command": Workload("booking_classes:Hall", 1, 500),
+    "orders": Workload("orders_class:Shop", 1, 500),
 }
 
 
@@ -102,6 +106,8 @@ async def operation_of(name: str, client: Any) -> Callable[[], Any]:
 
         hall, seats = DeferredHall(client), itertools.count()
         return lambda: hall.book(next(seats), "Ada", PRICE)
+    if name == "orders":
+        return next_order_call()
     keys = itertools.cycle(KEYS)
     if name == "W4c":
         from raft.codec import PLAIN
@@ -114,7 +120,28 @@ async def operation_of(name: str, client: Any) -> Callable[[], Any]:
         return lambda: next(made).read_batch([PLAIN.encode(["get", next(keys)])], 60_000)
     if name in ("W4l", "W4p"):
         return lambda: client.read(["get", next(keys)])
-    return lambda: client.write(["set", next(keys), VALUE])
+    value = bytes(1 << 20) if name == "W5" else VALUE
+    return lambda: client.write(["set", next(keys), value])
+
+
+def next_order_call() -> Callable[[], Any]:
+    """Return a function that makes the next call of the order mix with a blocking client."""
+    from orders_class import CUSTOMERS, RemoteShop, UnknownItem, mixed_calls
+
+    from raft.blocking import BlockingClient
+
+    # A blocking client refuses the reactor's thread.
+    thread = ThreadPoolExecutor(1)
+    shop = RemoteShop(BlockingClient(sys.argv[2:], timeout_seconds=60))
+    thread.submit(shop.open, 0).result()
+    calls = iter([*mixed_calls(0, range(CUSTOMERS), 10_000)])
+
+    async def call() -> None:
+        name, given = next(calls)
+        with suppress(UnknownItem):
+            thread.submit(getattr(shop, name), **given).result()
+
+    return call
 
 
 async def run_client(reactor: Any) -> None:

@@ -10,20 +10,18 @@ from __future__ import annotations
 
 import argparse
 import multiprocessing
-import random
 import statistics
 import sys
 import tempfile
 import time
 from contextlib import ExitStack, suppress
-from decimal import Decimal
 from functools import partial
 from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
 from checkouts import THIS_CHECKOUT, add_option, code_of, start_service
-from orders_class import CUSTOMERS, ITEMS, RemoteShop, UnknownItem
+from orders_class import CUSTOMERS, RemoteShop, UnknownItem, mixed_calls
 from orders_sql import SqlShop
 from postgresql import PostgreSQL
 from systems import CannotRun
@@ -83,19 +81,8 @@ class Turn:
         self.seconds = 0.0
 
     def mix(self) -> object:
-        rng, answers, buyer = random.Random(self.id), [], self.client
-        for name in rng.choices(["new_order", "pay", "status"], [45, 43, 12], k=MIX_CALLS):
-            given: dict[str, object] = {}
-            if name != "status":
-                buyer = rng.randrange(self.client, CUSTOMERS, CLIENTS)
-            if name == "new_order":
-                items = sorted(rng.sample(range(ITEMS), rng.randint(5, 15)))
-                items[-1] += ITEMS * (rng.random() < 0.01)
-                given = {"items": items, "counts": [rng.randint(1, 10) for _ in items]}
-            elif name == "pay":
-                given = {"amount": Decimal(rng.randint(100, 500_000)) / 100}
-            answers.append(self.shop.call(name, buyer=buyer, **given))
-        return answers
+        calls = mixed_calls(self.id, range(self.client, CUSTOMERS, CLIENTS), MIX_CALLS)
+        return [self.shop.call(name, **given) for name, given in calls]
 
     def alone(self) -> object:
         return None if self.client else self.mix()

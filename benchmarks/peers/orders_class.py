@@ -1,5 +1,7 @@
 """The order service of `orders.py` as a `Durable` class, and its worker."""
 
+import random
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -164,6 +166,22 @@ class Shop(Durable):
 
 
 class RemoteShop(BlockingProxy, Shop): ...
+
+
+def mixed_calls(seed: int, buyers: range, count: int) -> Iterator[tuple[str, dict[str, object]]]:
+    """Yield the method and the arguments of each call of the mix."""
+    rng, buyer = random.Random(seed), buyers[0]
+    for name in rng.choices(["new_order", "pay", "status"], [45, 43, 12], k=count):
+        given: dict[str, object] = {}
+        if name != "status":
+            buyer = rng.choice(buyers)
+        if name == "new_order":
+            items = sorted(rng.sample(range(ITEMS), rng.randint(5, 15)))
+            items[-1] += ITEMS * (rng.random() < 0.01)
+            given = {"items": items, "counts": [rng.randint(1, 10) for _ in items]}
+        elif name == "pay":
+            given = {"amount": Decimal(rng.randint(100, 500_000)) / 100}
+        yield name, {"buyer": buyer, **given}
 
 
 worker = Worker(concurrency=32)
