@@ -148,3 +148,23 @@ def test_the_command_line_exports_one_moment_with_each_ttl(cluster, monkeypatch)
     assert sum(row[0] in ("k/a", "k/z") for row in rows) == 1
     assert len(rows) == 11
     assert all(ttl > 500 for _, _, _, ttl, _ in rows)
+
+
+def test_an_export_keeps_up_with_short_lived_keys(cluster, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 20)
+    c, steps = cluster.blocking_coordination(), count()
+    c.commit([], [["set", f"{n:02}", n, {"ttl": 600}] for n in range(40)])
+
+    class Client:
+        def read(self, query):
+            answer = cluster.run(cluster.client().read(query))
+            # Each key lives for five queries, so a query for each would always come too late.
+            step = next(steps)
+            made = [["set", f"20/{step}/{n}", 0, {"ttl": 600}] for n in range(3)]
+            c.commit([], made + [["delete", f"20/{step - 5}/{n}"] for n in range(3)])
+            return answer
+
+    rows = [row for page in kv_transfer._pages(Client(), "", True) for row in page]
+    assert len(rows) == 40 + 15
+    assert all(ttl > 500 for _, _, _, ttl, _ in rows)
+    assert next(steps) < 50
