@@ -92,6 +92,22 @@ def test_a_frame_that_exceeds_a_small_spare_waits_for_space():
     assert (waits, found(writer).next_index) == ([True], 3)
 
 
+def test_a_frame_that_exceeds_a_whole_segment_waits_for_space():
+    writer, waits = with_spare(), []
+    writer.files.capacity_bytes = writer.files.used_bytes + 10_000
+
+    def wait_for_space():
+        waits.append(writer.full)
+        writer.files.capacity_bytes = None if len(waits) == 2 else writer.files.capacity_bytes
+        return True
+
+    writer.wait_for_space = wait_for_space
+    writer.write(entries(300_000))
+    while writer.tidy():
+        pass
+    assert (waits, writer.full, found(writer).next_index) == ([True, True], False, 2)
+
+
 @pytest.mark.parametrize("steps", [0, 1])
 def test_no_frame_goes_into_a_small_spare_that_is_or_will_be_replaced(steps):
     """The replacement has failed after its rename, or has only begun."""

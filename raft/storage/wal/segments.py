@@ -205,15 +205,21 @@ def prepare(
     return Segment(number, segment_id, path, fd, size_bytes, cipher=cipher)
 
 
-def extend(files: Files, segment: Segment, size_bytes: int) -> None:
-    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size."""
+def claim(files: Files, segment: Segment, size_bytes: int) -> None:
+    """Take the disk space that `extend` needs. Unlike an fsync, this may be retried [RULES D3]."""
     grow = size_bytes - segment.size_bytes
     if grow > 0:
         fd = open_fd(files, segment)
         files.allocate(fd, segment.size_bytes, grow)
         for offset in range(files.size(fd), size_bytes, len(ZEROS)):
             write_all(files, fd, [ZEROS[: size_bytes - offset]], offset)
-        sync(files, fd)
+
+
+def extend(files: Files, segment: Segment, size_bytes: int) -> None:
+    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size."""
+    if size_bytes > segment.size_bytes:
+        claim(files, segment, size_bytes)
+        sync(files, open_fd(files, segment))
         segment.size_bytes = size_bytes
 
 

@@ -346,37 +346,28 @@ class LogWriter:
     def roll(self, size_bytes: int) -> None:
         """Switch to the spare segment, and make sure that a body of `size_bytes` fits into it.
 
-        If there is no spare, one is prepared first, which may block while the disk is full. The
+        If there is no spare, or it is too small, this may block while the disk is full. The
         segment's first frame is written too, with the hard state and the latest snapshot mark.
         """
+        opening = self._opening()
+        needed_bytes = HEADER_BLOCK_BYTES + 2 * frames.HEADER_BYTES + self.added_bytes
+        needed_bytes += sum(map(len, opening)) + size_bytes
         while True:
             with self._spare_lock:
                 try:
-                    spare = self._spare_for(size_bytes)
+                    spare = self._spare_for(needed_bytes)
                 except OSError as error:
                     if error.errno not in NO_SPACE and not isinstance(error, MISSING):
                         raise
                     self._record_full(lack := error)
                 else:
-                    self._begin(spare, size_bytes)
+                    self._begin(spare, needed_bytes, opening)
                     return
             if not self.wait_for_space():
                 raise lack
 
-    def _spare_for(self, size_bytes: int) -> Segment:
-        """Return the spare segment, which is first prepared if there is none for such a frame."""
-        # Enlarging a small spare on a full disk would fail the log, whereas preparing one waits.
-        while (spare := self.spare) is None or (
-            self.needs_spare and size_bytes > spare.size_bytes - SMALLEST_SPARE_BYTES
-        ):
-            self._prepare()
-        # An unfinished replacement of a small spare has its number, and would overwrite it.
-        self._cancel_preparing()
-        return spare
-
-    def _begin(self, spare: Segment, size_bytes: int) -> None:
-        # Later checks look at the next segment, and would miss that this one was just deleted.
-        self.check_lost()
+    def _opening(self) -> list[bytes]:
+        """Return the body of the next segment's first frame."""
         term = self.term_at(self.segment_index.next_index - 1)
         opening = [
             encode_segment(self.segment_index.next_index, term),
@@ -384,8 +375,21 @@ class LogWriter:
         ]
         if self.segment_index.mark is not None:
             opening.append(encode_mark(self.segment_index.mark, How.REPEATED))
-        needed = HEADER_BLOCK_BYTES + sum(map(len, opening)) + self.added_bytes + size_bytes
-        segments.extend(self.files, spare, needed + 2 * frames.HEADER_BYTES)
+        return opening
+
+    def _spare_for(self, size_bytes: int) -> Segment:
+        """Return the spare segment, once it exists and has the disk space for `size_bytes`."""
+        while (spare := self.spare) is None:
+            self._prepare()
+        # An unfinished replacement of a small spare has its number, and would overwrite it.
+        self._cancel_preparing()
+        segments.claim(self.files, spare, size_bytes)
+        return spare
+
+    def _begin(self, spare: Segment, size_bytes: int, opening: list[bytes]) -> None:
+        # Later checks look at the next segment, and would miss that this one was just deleted.
+        self.check_lost()
+        segments.extend(self.files, spare, size_bytes)
         with self.lock:
             if self.segment_index.segments:
                 self.reader.retire(self.segment)
