@@ -28,6 +28,15 @@ LONG_TEXT: Final = 16 * 1024
 SYNC_BYTES: Final = 4 << 20
 """A restore fsyncs after this many bytes, so that no single fsync has to write a whole database."""
 
+_KEPT_WAL_BYTES: Final = 64 << 20
+
+# What statements do depends on these, and a build of SQLite may have other defaults
+# (sqlite.org/compile.html, sqlite.org/pragma.html).
+_SETTINGS = (
+    *("foreign_keys = ON", "recursive_triggers = OFF", "legacy_alter_table = OFF"),
+    *("reverse_unordered_selects = OFF", "threads = 0", "trusted_schema = ON"),
+)
+
 _GENERATION: Final = re.compile(r"database-([0-9]{10})\.sqlite")
 _OWN_NAME: Final = re.compile(
     r"(?P<database>database-[0-9]{10}\.(sqlite|tmp)|backup-[0-9a-f]{16}\.tmp)(-wal|-shm|-journal)?"
@@ -90,7 +99,7 @@ def remove_database(path: Path) -> None:
 
 
 def writing(path: Path, chunks: Iterator[bytes]) -> Iterator[None]:
-    """Write a private file, one chunk in each step."""
+    """Write a private file, one chunk in each step. If that fails, its space is freed."""
     unsynced_bytes = 0
     descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
     try:
@@ -103,6 +112,9 @@ def writing(path: Path, chunks: Iterator[bytes]) -> Iterator[None]:
                 os.fsync(descriptor)
                 unsynced_bytes = 0
             yield
+    except OSError:
+        path.unlink(missing_ok=True)
+        raise
     finally:
         os.close(descriptor)
 
@@ -124,6 +136,15 @@ def connection(path: Path, any_thread: bool = False) -> sqlite3.Connection:
     opened.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
     _place_temporary_files(opened, path.parent)
     return opened
+
+
+def configure_for_commands(database: sqlite3.Connection) -> None:
+    """Give a connection the journal and the settings with which every node runs commands."""
+    database.execute("PRAGMA journal_mode = WAL")
+    database.execute("PRAGMA synchronous = NORMAL")
+    database.execute(f"PRAGMA journal_size_limit = {_KEPT_WAL_BYTES}")
+    for setting in _SETTINGS:
+        database.execute(f"PRAGMA {setting}")
 
 
 def reading(path: Path) -> sqlite3.Connection:

@@ -85,6 +85,7 @@ from raft.sqlite.files import (
     KEPT_STATEMENTS,
     LONG_TEXT,
     close_unused_descriptors,
+    configure_for_commands,
     is_foreign,
     newest_generation,
     remove_database,
@@ -123,14 +124,6 @@ QUERY_SECONDS: Final = 1.0
 
 WAL_BYTES: Final = 256 << 20
 """The `-wal` size above which new long queries wait, so that SQLite can reset the file."""
-_KEPT_WAL_BYTES: Final = 64 << 20
-
-# What statements do depends on these, and a build of SQLite may have other defaults
-# (sqlite.org/compile.html, sqlite.org/pragma.html).
-_SETTINGS = (
-    *("foreign_keys = ON", "recursive_triggers = OFF", "legacy_alter_table = OFF"),
-    *("reverse_unordered_selects = OFF", "threads = 0", "trusted_schema = ON"),
-)
 
 _ANY_TEMPORARY = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 _READ_NOTES = "SELECT key, value FROM _raft_notes WHERE key NOT IN (?, ?, ?)"
@@ -288,6 +281,7 @@ class SQLiteDatabase:
         """See `IPreviewingStateMachine`."""
         if _open(self._database).in_transaction:
             self._own("ROLLBACK")
+        self._restored = None
         self._known.clear()
         self._done.clear()
         self._noted_version = versions.LAST_SHARED
@@ -296,11 +290,7 @@ class SQLiteDatabase:
 
     def _connect(self) -> None:
         database = self._database = _connection(self.path)
-        database.execute("PRAGMA journal_mode = WAL")
-        database.execute("PRAGMA synchronous = NORMAL")
-        database.execute(f"PRAGMA journal_size_limit = {_KEPT_WAL_BYTES}")
-        for setting in _SETTINGS:
-            database.execute(f"PRAGMA {setting}")
+        configure_for_commands(database)
         self._cursor = database.execute(MAKE_NOTES)
         if stale := computed_indexes.stale_indexes(database.execute):
             # After a failure, the old SQLite must find all its indexes unchanged.
@@ -860,6 +850,8 @@ class SQLiteDatabase:
 
     def _receiving(self, chunks: Iterator[bytes]) -> Iterator[None]:
         path = self._path(self._generation + 1).with_suffix(".tmp")
+        # A restore that has met a full disk may have left a journal, which would damage this copy.
+        remove_database(path)
         yield from writing(path, chunks)
         # A database that cannot be read fails here, while the old one is still there.
         for index in self._clear_notes(path):
@@ -933,10 +925,11 @@ class SQLiteDatabase:
             self._generation += 1
         restored.rename(self.path)
         _sync(self._directory)
-        # A subclass's `open` may not be able to run twice.
-        self._connect()
+        # On a full disk, the new connection needs the space of the old file.
         remove_database(old)
         close_unused_descriptors()
+        # A subclass's `open` may not be able to run twice.
+        self._connect()
 
 
 def _stored_notes(notes: Mapping[bytes, bytes | None]) -> list[tuple[bytes, bytes]]:

@@ -5,17 +5,21 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import signal
+import sqlite3
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import pytest_twisted
+from twisted.internet import reactor
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
+from twisted.internet.task import deferLater
 
 from raft.client import RaftClient
 from raft.codec import PLAIN
-from raft.errors import StorageFull, Timeout
+from raft.errors import RaftError, StorageFull, Timeout
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.processes import ProcessCluster
 from raft.transport.client.dialling import dial
@@ -45,7 +49,8 @@ class Mounts:
     def mount_ext4(self, path: Path, size_bytes: int) -> None:
         path.mkdir(mode=0o700)
         image = path.with_suffix(".image")
-        script = 'truncate -s "$1" "$2" && mkfs.ext4 -q "$2" && mount -o loop "$2" "$3"'
+        # A real volume has this block size. A small image would get blocks of 1 KiB.
+        script = 'truncate -s "$1" "$2" && mkfs.ext4 -q -b 4096 "$2" && mount -o loop "$2" "$3"'
         arguments = ["sh", "-c", script, "sh", str(size_bytes), image, path]
         if (done := subprocess.run(arguments, capture_output=True, text=True)).returncode:
             pytest.skip(f"no image may be mounted: {done.stderr}")
@@ -220,11 +225,251 @@ async def test_a_database_on_a_full_disk_answers_reads_restarts_and_resumes(
     assert await stored() == count + 1
 
 
-def fill_up(path: Path) -> None:
-    """Leave not a byte of the disk."""
-    with path.open("wb", buffering=0) as file, contextlib.suppress(OSError):
-        while file.write(bytes(4096)):
-            pass
+class Lagging:
+    """Three SQLite nodes, of which one has a small disk and misses writes."""
+
+    def __init__(self, cluster: ProcessCluster, mount: Callable[[Path, int], None]) -> None:
+        self.cluster, self.node = cluster, [*cluster.nodes.values()][-1]
+        self.ballast, self.count = self.node.data_directory / "ballast", 0
+        mount(self.node.data_directory, 96 << 20)
+
+    async def begin(self, connect: Callable[..., RaftClient]) -> None:
+        await self.cluster.start()
+        self.client = connect(self.cluster)
+        await self.client.write(["execute", "CREATE TABLE t (id, b)"], 20.0)
+        await self.cluster.wait_until_equal()
+        self.cluster.kill(self.node.id)
+
+    async def insert(self, count: int, value: str = "?2") -> None:
+        sql = f"INSERT INTO t VALUES (?1, coalesce({value}, ?2))"
+        for _ in range(count):
+            await self.client.write(["execute", sql, [self.count, os.urandom(50_000)]], 20.0)
+            self.count += 1
+
+    async def stays_up_and_reports_a_full_disk(self) -> None:
+        async def is_reported() -> bool:
+            assert self.node.running, self.node.log[-2000:]
+            statuses = (await self.cluster.statuses()).values()
+            kinds = [[it["kind"] for it in each["problems"]] if each else [] for each in statuses]
+            return all("disk-full" in each for each in kinds)
+
+        await self.cluster.until(is_reported, 30.0, "the full disk is not reported")
+        # The report must outlast the node's next attempt.
+        for _ in range(12):
+            await deferLater(reactor, 0.5)
+            assert await is_reported()
+
+    async def restarts_and_resumes(self) -> None:
+        await self.stays_up_and_reports_a_full_disk()
+        for number in (signal.SIGKILL, signal.SIGTERM):
+            self.cluster.kill(self.node.id, number)
+            while self.node.running:
+                await deferLater(reactor, 0.05)
+            # Another program takes whatever the stop has freed.
+            fill_up(self.ballast)
+            await self.cluster.restart(self.node.id)
+            await self.insert(1)
+            await self.stays_up_and_reports_a_full_disk()
+        await self.resumes()
+
+    async def resumes(self) -> None:
+        self.ballast.unlink()
+        await self.insert(1)
+        await self.cluster.wait_until_equal(timeout_seconds=60.0)
+
+        async def has_space() -> bool:
+            return not (await self.cluster.status(self.node.id))["storage_full"]
+
+        await self.cluster.until(has_space, 10.0, "the disk still counts as full")
+        found = []
+        for node in self.cluster.nodes.values():
+            (path,) = node.data_directory.glob("machine/*.sqlite")
+            with contextlib.closing(sqlite3.connect(path)) as database:
+                found.append([(id, hash(b)) for id, b in database.execute("SELECT * FROM t")])
+        assert found[0] == found[1] == found[2]
+        assert [id for id, _ in found[0]] == list(range(self.count))
+
+
+@pytest.fixture(params=["tmpfs", "ext4"])
+def mount(request: pytest.FixtureRequest, mounts: Mounts) -> Callable[[Path, int], None]:
+    return mounts.mount if request.param == "tmpfs" else mounts.mount_ext4
+
+
+@pytest.mark.deep
+@pytest.mark.deadline(180)
+@pytest.mark.parametrize("value", ["?2", "zeroblob(3000000)"], ids=["small", "above-the-spare"])
+@pytest_twisted.ensureDeferred
+async def test_a_database_that_catches_up_from_the_log_waits_for_space(
+    value, mount, make_cluster, connect
+):
+    """D4: the node restarts with many entries that it has stored and cannot apply."""
+    lagging = Lagging(make_cluster(machine="sqlite", settings={"segment_bytes": 1 << 20}), mount)
+    await lagging.begin(connect)
+    await lagging.insert(4, value)
+    await lagging.insert(160)
+    fill_up(lagging.ballast, 5 << 20)
+    lagging.node.start()
+    await lagging.restarts_and_resumes()
+
+
+@pytest.mark.deep
+@pytest.mark.deadline(180)
+@pytest.mark.parametrize("left_mib", [4, 12], ids=["file", "database"])
+@pytest_twisted.ensureDeferred
+async def test_a_database_that_needs_a_snapshot_waits_for_space(
+    left_mib, mount, make_cluster, connect
+):
+    """D4: either the snapshot's file of 8 MB does not fit, or the database that it contains."""
+    settings = {"segment_bytes": 1 << 20, "trailing_bytes": 0}
+    lagging = Lagging(make_cluster(machine="sqlite", settings=settings), mount)
+    await lagging.begin(connect)
+    await lagging.insert(160)
+    for id in lagging.cluster.running:
+        await lagging.client.take_snapshot(id)
+    fill_up(lagging.ballast, left_mib << 20)
+    lagging.node.start()
+    await lagging.restarts_and_resumes()
+    assert [*lagging.node.data_directory.glob("machine/database-0000000002.sqlite")]
+
+
+@pytest.mark.deep
+@pytest.mark.deadline(120)
+@pytest_twisted.ensureDeferred
+async def test_a_follower_waits_for_space_for_a_message_that_exceeds_a_segment(
+    mount, make_cluster, connect
+):
+    """D4: there is space for the spare, but not for the entries of one message."""
+    cluster = make_cluster(settings={"segment_bytes": 1 << 17})
+    *_, node = cluster.nodes.values()
+    mount(node.data_directory, 16 << 20)
+    await cluster.start()
+    await cluster.wait_until_equal()
+    cluster.kill(node.id)
+    client = connect(cluster)
+    for number in range(40):
+        await client.write(["set", f"key {number}", bytes(50_000)], 20.0)
+    fill_up(ballast := node.data_directory / "ballast", 20_000)
+    node.start()
+
+    async def is_full() -> bool:
+        assert node.running, node.log[-2000:]
+        return (await cluster.status(node.id) or {}).get("storage_full")
+
+    await cluster.until(is_full, 20.0, "the disk is never full")
+    await deferLater(reactor, 2.0)
+    assert await is_full()
+    ballast.unlink()
+    await cluster.wait_until_equal()
+
+
+@pytest.mark.deep
+@pytest.mark.deadline(180)
+@pytest_twisted.ensureDeferred
+async def test_a_database_that_catches_up_with_a_restored_backup_waits_for_space(
+    mount, make_cluster, connect, tmp_path
+):
+    """D4: the log has space for the backup of 8 MB, but its database does not fit as well."""
+    lagging = Lagging(make_cluster(machine="sqlite", settings={"segment_bytes": 1 << 20}), mount)
+    await lagging.begin(connect)
+    await lagging.cluster.restart(lagging.node.id)
+    await lagging.insert(160)
+    await lagging.client.backup(str(tmp_path / "backup"))
+    await lagging.cluster.wait_until_equal()
+    lagging.cluster.kill(lagging.node.id)
+    await lagging.client.restore(str(tmp_path / "backup"), replace=True)
+    lagging.client = connect(lagging.cluster)
+    fill_up(lagging.ballast, 13 << 20)
+    lagging.node.start()
+    await lagging.restarts_and_resumes()
+
+
+@pytest.mark.deep
+@pytest.mark.deadline(120)
+@pytest_twisted.ensureDeferred
+async def test_an_only_node_without_a_spare_starts_with_unapplied_entries(
+    mount, make_cluster, connect
+):
+    """D4: a power failure has undone the last commits of the database, which are not synced."""
+    cluster = make_cluster(size=1, machine="sqlite", settings={"segment_bytes": 4 << 20})
+    (node,) = cluster.nodes.values()
+    mount(directory := node.data_directory, 48 << 20)
+    await cluster.start()
+    client, count = connect(cluster), ["query", "SELECT count(*) FROM t"]
+    await client.write(["execute", "CREATE TABLE t (b)"], 20.0)
+    await cluster.stop()
+    (database,) = directory.glob("machine/*")
+    earlier = database.read_bytes()
+    await cluster.start()
+    for _ in range(50):
+        await client.write(["execute", "INSERT INTO t VALUES (zeroblob(100000))"], 20.0)
+    await cluster.stop()
+    database.write_bytes(earlier)
+    # The log has used up its spare, and only the `-shm` file and a few rows fit.
+    max(directory.glob("log-*.wal")).unlink()
+    for left_bytes in (300_000, 0):
+        fill_up(directory / "ballast", left_bytes)
+        await cluster.start()
+        await deferLater(reactor, 2.0)
+        assert (await cluster.status(node.id) or {}).get("storage_full"), node.log[-2000:]
+        assert (await client.read(count, 5.0, consistency="local"))["rows"][0][0] < 50
+        if left_bytes:
+            await cluster.stop()
+    (directory / "ballast").unlink()
+    assert (await client.read(count, 20.0))["rows"] == [[50]]
+
+
+@pytest.mark.deep
+@pytest_twisted.ensureDeferred
+async def test_a_database_without_a_spare_starts_again_and_again_on_a_full_disk(
+    mount, make_cluster, connect
+):
+    """D4: another program takes the space of the `-shm` file, which SQLite deletes."""
+    cluster = make_cluster(size=1, machine="sqlite", settings={"segment_bytes": 4 << 20})
+    (node,) = cluster.nodes.values()
+    mount(directory := node.data_directory, 32 << 20)
+    await cluster.start()
+    client = connect(cluster)
+    await client.write(["execute", "CREATE TABLE t AS SELECT 7"], 20.0)
+    await deferLater(reactor, 1.0)
+    await cluster.stop()
+    max(directory.glob("log-*.wal")).unlink()
+    for _ in range(3):
+        fill_up(directory / "ballast")
+        await cluster.start()
+        read = await client.read(["query", "SELECT * FROM t"], 5.0, consistency="local")
+        assert read["rows"] == [[7]]
+        await cluster.stop()
+
+
+@pytest.mark.deep
+@pytest_twisted.ensureDeferred
+async def test_a_command_that_fits_on_no_disk_stops_the_node_and_names_the_way_out(
+    mounts, make_cluster, connect
+):
+    cluster = make_cluster(size=1, machine="sqlite", settings={"segment_bytes": 1 << 20})
+    (node,) = cluster.nodes.values()
+    mounts.mount(node.data_directory, 16 << 20)
+    await cluster.start()
+    client = connect(cluster)
+    await client.write(["execute", "CREATE TABLE t (b)"], 20.0)
+    rows = ", ".join(["(zeroblob(1000000))"] * 30)
+    with contextlib.suppress(RaftError):
+        await client.write(["execute", f"INSERT INTO t VALUES {rows}"], 2.0)
+
+    async def has_stopped() -> bool:
+        return not node.running
+
+    await cluster.until(has_stopped, 20.0, "the node waits for ever")
+    assert "raft skip" in node.log.splitlines()[-1]
+
+
+def fill_up(path: Path, left_bytes: int = 0) -> None:
+    """Leave not a byte of the disk, or `left_bytes`."""
+    with path.open("ab", buffering=0) as file:
+        with contextlib.suppress(OSError):
+            while file.write(bytes(4096)):
+                pass
+        file.truncate(file.tell() - left_bytes)
 
 
 async def fill(client: RaftClient, ledger: Ledger) -> bool:
@@ -240,8 +485,6 @@ async def fill(client: RaftClient, ledger: Ledger) -> bool:
 
 async def refusals(cluster: ProcessCluster) -> list[type]:
     """Write to the leader itself, without a client that tries again; return what it answers."""
-    from twisted.internet import reactor
-
     leader = await cluster.wait_for_leader()
     connection = await dial(reactor, cluster.node(leader).address)
     try:

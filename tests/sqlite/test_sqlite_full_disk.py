@@ -50,7 +50,7 @@ def nodes(tmp_path):
 def assert_equal_after_a_repeat(nodes, records, count):
     full, other = nodes
     fail_on_a_full_disk(full, records)
-    assert full.replica.rewind(records, 0)
+    assert full.replica.rewind()
     assert list(map(repr, full.apply(records, count))) == list(
         map(repr, other.apply(records, count))
     )
@@ -87,7 +87,7 @@ def test_observers_hear_nothing_of_the_undone_batch(nodes):
     node.replica.executed = deque()
     node.command(SMALL)
     fail_on_a_full_disk(node, records)
-    assert node.replica.rewind(records, 0)
+    assert node.replica.rewind()
     assert [first for first, _, _ in node.replica.executed] == [3]
 
 
@@ -102,9 +102,34 @@ def test_a_subclass_whose_apply_may_have_changed_attributes_is_not_rewound(tmp_p
     node.machine = Counting(tmp_path)
     node.replica = Replica(node.machine)
     node.replica.open()
-    fail_on_a_full_disk(node, records := commands(2, LARGE))
-    assert not node.replica.rewind(records, 0)
+    fail_on_a_full_disk(node, commands(2, LARGE))
+    assert not node.replica.rewind()
     node.replica.close()
+
+
+@pytest.mark.parametrize("step", ["_whole_connection", "_stored_notes", "_connection"])
+def test_a_restore_that_has_met_a_full_disk_can_be_repeated(nodes, monkeypatch, step):
+    """The disk fills before the new file's commit, within it, or after its rename."""
+    full, other = nodes
+    session = other.register()
+    other.send(session, 1, SMALL)
+    meta, chunks = other.replica.snapshot()
+    chunks, error = list(chunks), sqlite3.OperationalError("database or disk is full")
+    error.sqlite_errorcode = sqlite3.SQLITE_FULL
+
+    def fail(_):
+        raise error
+
+    with monkeypatch.context() as patch:
+        patch.setattr(f"raft.sqlite.machine.{step}", fail)
+        with pytest.raises(StateMachineFailed) as failure:
+            full.replica.restore(meta, chunks)
+    assert is_out_of_space(failure.value, str(full.directory))
+    full.replica.restore(meta, chunks)
+    assert len([*full.directory.glob("*.sqlite")]) == 1
+    full.restart()
+    assert full.send(session, 1, SMALL) == other.send(session, 1, SMALL)
+    assert (full.rows(), full.replica.digest) == (other.rows(), other.replica.digest)
 
 
 @pytest.mark.parametrize(("number", "expected"), [(errno.EDQUOT, True), (errno.EIO, False)])

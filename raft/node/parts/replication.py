@@ -85,6 +85,7 @@ class Replication:
         waiting_queries: Collection[object] = (),
         unreported: Sequence[Executed] = (),
         observed_count: Callable[[], int] = lambda: 1,
+        applied_by_peers: Callable[[], int] = lambda: 0,
     ) -> Turn:
         """Return the main loop. See `Turn` and `Applying`; the defaults suit a simulation."""
         shared = self._context, self.log, self.pending, self.snapshots, self.staleness
@@ -95,5 +96,6 @@ class Replication:
             waiting_queries,
             unreported,
             observed_count,
+            applied_by_peers,
         )
         return Turn(*shared, applying, changed, turned, flush, failed, heard, stalled)

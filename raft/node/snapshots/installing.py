@@ -31,6 +31,8 @@ class Installing:
     """See `Snapshots.abandon`. No step of a restore is taken until it returns true."""
     time_us: int = 0
     """The cluster's time as of the latest snapshot."""
+    index: int = 0
+    """The last index of the latest snapshot."""
     has_steps: bool = False
     """Whether a snapshot is being restored into the state machine."""
     _steps: Iterator[None] | None = None
@@ -57,7 +59,7 @@ class Installing:
             RaftError: as `Replica.restore`.
         """
         self.drop()
-        self.time_us = meta.time_us
+        self.time_us, self.index = meta.time_us, meta.index
         self._steps, self._chunks = self.replica.restoring(meta, chunks), chunks
         self.has_steps = True
         if self.replica.is_on_disk:
@@ -65,6 +67,11 @@ class Installing:
             self._paused_index = meta.index
         else:
             self._step()
+
+    def begin_again(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+        """Like `begin`, for a snapshot whose marker is durable, and whose restore has failed."""
+        self.begin(meta, chunks)
+        self.marked(meta.index)
 
     def marked(self, index: int) -> None:
         """Let the restore proceed if it waits for the now durable marker of snapshot `index`."""

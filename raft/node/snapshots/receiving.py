@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from raft.codec import UNREADABLE
 from raft.core import events as ev
 from raft.core import messages as ms
-from raft.errors import RaftError, StateMachineFailed
+from raft.errors import RaftError, StateMachineFailed, StorageFull
 from raft.interfaces import ISnapshotWriter, SnapshotMeta
 from raft.node.context import NodeContext
 from raft.transport.wire import SnapshotChunk
@@ -110,6 +110,7 @@ class Receiving:
             # failed, the storage stops the node.
             text = "A snapshot from {sender} was dropped: {error}"
             self.context.complaints.warn(text, sender, sender=sender, error=error)
+            self._note_failure(error, message.last_included_index)
             self.drop()
         return evolve(message, done=False)
 
@@ -161,12 +162,18 @@ class Receiving:
 
     def _not_stored(self, arrival: Arrival, failure: Failure) -> None:
         self._forget(arrival)
+        self._note_failure(failure.value, arrival.index)
         self.context.complaints.warn(
             "A snapshot from {sender} could not be stored: {reason}",
             arrival.sender,
             sender=arrival.sender,
             reason=failure.value,
         )
+
+    def _note_failure(self, error: BaseException | None, index: int) -> None:
+        # The partial file is deleted, so the log may never notice that the disk is too small.
+        if isinstance(error, StorageFull):
+            self.context.no_space_index = index
 
     def _forget(self, arrival: Arrival) -> None:
         if self._arrival is arrival:

@@ -26,7 +26,7 @@ from raft.storage.wal.recovery import LogRecovery
 from raft.storage.wal.segments import number_of
 
 KNOWN_NAMES: Final = {
-    *("identity", "lock", "lives", "peer-lives", "held-room", "machine"),
+    *("identity", "lock", "lives", "peer-lives", "held-room", "database-room", "machine"),
     *(ADDRESSES, NEW_CLUSTER, STATE_MACHINE, UPGRADES),
 }
 """The files that exist beside the log after the first start.

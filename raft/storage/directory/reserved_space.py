@@ -4,6 +4,8 @@ A full disk stops new commands, but not votes or reads, which use the preallocat
 [RULES D4]. However, a node also records each of its own starts and each start of a peer, by
 replacing a small file. A placeholder file of a few blocks reserves space for that. On a full disk
 the placeholder is deleted, and then recreated from the space that the replaced file has freed.
+
+A SQLite database has a second placeholder, because each start creates its `-shm` file anew.
 """
 
 from __future__ import annotations
@@ -12,10 +14,13 @@ import contextlib
 import os
 from typing import Final
 
-from raft.storage.files import NO_SPACE, Files, replace_file
+from raft.storage.files import NO_SPACE, Files, replace_file, write_all
 
 RESERVED_NAME: Final = "held-room"
 RESERVED_BYTES: Final = 16 * 1024
+DATABASE_NAME: Final = "database-room"
+DATABASE_BYTES: Final = 256 * 1024
+BLOCK_BYTES: Final = 4096
 
 
 def replace_in_reserved_space(files: Files, directory: str, name: str, content: bytes) -> None:
@@ -27,7 +32,7 @@ def replace_in_reserved_space(files: Files, directory: str, name: str, content: 
     try:
         replace_file(files, directory, name, content)
     except OSError as error:
-        if error.errno not in NO_SPACE or not _free_reserve(files, directory):
+        if error.errno not in NO_SPACE or not free_reserve(files, directory):
             raise
         replace_file(files, directory, name, content)
     # If the space cannot be reserved now, the next call tries again.
@@ -35,10 +40,23 @@ def replace_in_reserved_space(files: Files, directory: str, name: str, content: 
         _reserve_space(files, directory)
 
 
-def _free_reserve(files: Files, directory: str) -> bool:
+def reserve_for_database(files: Files, directory: str) -> None:
+    """Create or enlarge the database's placeholder, as far as the disk has space for it."""
+    path = os.path.join(directory, DATABASE_NAME)
+    with contextlib.suppress(OSError):
+        fd = files.open(path, create=DATABASE_NAME not in files.names(directory))
+        try:
+            # A single large write may fail as a whole, and would leave the rest to other programs.
+            for offset in range(files.size(fd), DATABASE_BYTES, BLOCK_BYTES):
+                write_all(files, fd, [bytes(BLOCK_BYTES)], offset)
+        finally:
+            files.close(fd)
+
+
+def free_reserve(files: Files, directory: str, name: str = RESERVED_NAME) -> bool:
     """Free the reserved space; return whether there was any."""
     try:
-        files.unlink(os.path.join(directory, RESERVED_NAME))
+        files.unlink(os.path.join(directory, name))
     except OSError:
         return False
     return True

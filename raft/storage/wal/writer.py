@@ -284,13 +284,15 @@ class LogWriter:
         return spare is None or spare.size_bytes <= self.segment_size_bytes // REDUCTION
 
     @contextmanager
-    def lending(self) -> Iterator[None]:
+    def lending(self) -> Iterator[bool]:
         """Give most of the spare segment's space to the state machine, and count as `full`.
 
         A smaller spare keeps room for votes, and for the next time. After the block, `tidy` brings
-        the usual spare back as soon as there is space for it [RULES D4].
+        the usual spare back as soon as there is space for it [RULES D4]. The block gets whether the
+        spare had its usual size.
         """
         with self._spare_lock:
+            was_whole = not self.needs_spare or self._preparing is not None
             self._record_full(OSError(errno.ENOSPC, "the database has needed its space"))
             if self.spare is not None or self._preparing is not None:
                 size_bytes = self.spare.size_bytes if self.spare else self.segment_size_bytes
@@ -298,7 +300,7 @@ class LogWriter:
                 self._remove_spare()
                 self.files.sync_directory(self.directory)
                 self._prepare_small(min(size_bytes, self.segment_size_bytes) // REDUCTION)
-            yield
+            yield was_whole
 
     def _prepare_small(self, size_bytes: int) -> None:
         if size_bytes < SMALLEST_SPARE_BYTES:

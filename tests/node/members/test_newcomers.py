@@ -175,7 +175,7 @@ def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, o
     monkeypatch.setattr(type(applying), "_apply", slowly)
     monkeypatch.setattr(type(applying), "has_backlog", lambda _: False)
     # A node that has entries left to apply asks for its next turn at once.
-    monkeypatch.setattr(type(applying), "_awaits_generator", lambda it: it is applying)
+    monkeypatch.setattr(type(applying), "_is_waiting", lambda it: it is applying)
     if oldest:
         monkeypatch.setattr(divergence.DivergenceWatch, "ask", lambda *_: None)
         monkeypatch.setattr(type(cluster.first.replica.rolling), "oldest", oldest)
