@@ -439,6 +439,19 @@ async def test_a_snapshot_that_cannot_be_checked_counts(nodes, monkeypatch, tmp_
     assert not (tmp_path / "published").exists()
 
 
+@pytest_twisted.ensureDeferred
+async def test_an_operators_request_lets_an_idle_node_try_a_check_again(nodes, monkeypatch):
+    shortages = short_of_memory(monkeypatch, 100)
+    node = await started(nodes, Forgets(), "a")
+    index = await node.take_snapshot()
+    await until(lambda: node.status()["snapshot_index"] == index)
+    shortages.clear()
+    await node._snapshot_by_request(frees_log=False, accepts_loss=False)
+    node.components.snapshots.run_checks()
+    await until(lambda: "back self.calls" in node.status()["snapshot_doubt"])
+    assert node.status()["snapshot_unchecked"] == ""
+
+
 def short_of_memory(monkeypatch, times):
     left = [1 << 20] * times
     monkeypatch.setattr(checking, "unused_bytes", lambda: left.pop() if left else 1 << 40)
