@@ -32,8 +32,8 @@ def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | Non
 
     That is so if enough of the other voters for a majority answer this command, are ready and have
     caught up, and the members are not being changed. It fails if the node could not start again,
-    as with a bad certificate, a bad configuration file or a missing encryption key. It reserves
-    nothing, so stop only one node at a time.
+    as with a bad certificate, a bad configuration file or a missing encryption key. It does not
+    import newly installed code. It reserves nothing, so stop only one node at a time.
     """
     deadline, has_said = time.monotonic() + (wait_seconds or 0), False
     with interruptible():

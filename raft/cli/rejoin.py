@@ -76,7 +76,7 @@ def rejoin(
     waits until you have started the node, and adds it again. It refuses unless the other voters
     are a healthy majority, and the disk has space. If it is interrupted, run it again.
     """
-    node = read_tables(path)
+    node = _without_members(path)
     id, newcomer = node.node.id, newcomer_of(node)
     cluster = cluster_to_join(cluster, node)
     own, rows = _own_status(cluster, node), gather(cluster)
@@ -114,6 +114,18 @@ def rejoin(
 
         changed(cluster, add, wait_seconds, id, as_learner=learner)
     return print_result(as_json, f"{id} has joined again.", change="rejoin", id=id)
+
+
+def _without_members(path: Path) -> NodeConfig:
+    """Read the node's file. The refusal of `raft join` would advise an empty data directory."""
+    node = read_tables(path)
+    if node.members:
+        raise BadConfiguration(
+            f"{path} has [[members]], with which a node without data would try to bootstrap a new "
+            "cluster. Nothing was done; delete those blocks, keep the data directory, and run this "
+            "again"
+        )
+    return node
 
 
 def _own_status(cluster: Cluster, node: NodeConfig) -> dict[str, Any]:
