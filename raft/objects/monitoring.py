@@ -111,11 +111,19 @@ def _failed_migration(status: Status) -> Iterator[Problem]:
             "",
             f"The previous version is still in force, and the data is unchanged: {error}.",
             (
-                f"If it has failed, correct it or the data, and try it, with {status.id} stopped:",
+                (
+                    f"If a row is the cause, the log of {status.id} names it. Only the previous "
+                    "release can change it, so restart one voter with that release. When that "
+                    "voter leads, correct the row:"
+                ),
+                "raft data set TABLE KEY VALUE",
+            ),
+            (
+                f"If the migration is wrong, correct it, and try it, with {status.id} stopped:",
                 f"raft replay --config {quote(config_path(status, status.id))} --migrate",
             ),
             (
-                "Once every node has the correction, try the switch again:",
+                "Then deploy the new release to every node, and try the switch again:",
                 f"raft upgrade finalize{cluster_option(status)}",
             ),
         )

@@ -24,9 +24,10 @@ from raft.cli.rejoin import _check_stopped
 from raft.cli.status import problems_in
 from raft.errors import Refused
 from raft.ops.problems import KINDS, problems, seen_from_outside
-from tests.integration import incidents
-from tests.integration.incidents import form_of, until
-from tests.integration.incidents import scene as scene
+from tests.integration.incidents import certificates, classes, disks, machines, members
+from tests.integration.incidents.pairs import PAIRS
+from tests.integration.incidents.scene import Scene, form_of, until
+from tests.integration.incidents.scene import scene as scene
 from tests.integration.test_full_disk import fill_up
 from tests.ops.statuses import PROBLEMS, status_with
 from tests.ops.test_deploy import DEPLOY, run
@@ -41,14 +42,13 @@ class Row:
     Attributes:
         alert: the shipped alert that it raises.
         metrics: what a node reports meanwhile, if the alert does not look at `raft_problems`.
-        incident: causes it in a real cluster, and follows the remedy.
-        like: without an incident, the kind whose incident runs the same commands.
+        incident: causes it in a real cluster, and ends it by its remedy. A remedy with a `raft`
+            command must have an incident.
     """
 
     alert: str = "RaftProblem"
     metrics: dict[str, float] = Factory(dict)
-    incident: Callable[[incidents.Scene], None] | None = None
-    like: str = ""
+    incident: Callable[[Scene], None] | None = None
 
 
 CRITICAL = "RaftCriticalProblem"
@@ -57,82 +57,100 @@ FULL = {"alert": "RaftDiskFull", "metrics": {"raft_storage_full": 1}}
 NOT_LOADED = Row("RaftCertificateNotLoaded", {"raft_tls_reload_failed": 1})
 
 RUNBOOK = {
-    "no-majority": Row(**NO_LEADER, incident=incidents.most_nodes_are_down),
+    "no-majority": Row(**NO_LEADER, incident=members.most_nodes_are_down),
     "founding": Row(**NO_LEADER),
-    "split": Row("RaftSecondCluster", like="disputed"),
-    "refused": Row(CRITICAL, incident=incidents.a_volume_is_lost),
+    "split": Row("RaftSecondCluster", incident=members.a_node_is_recovered_beside_the_majority),
+    "refused": Row(CRITICAL, incident=members.a_volume_is_lost),
     "outage": Row("RaftWritesAndReadsFail", {"raft_reads_work": 0, "raft_leader_known": 1}),
     "no-writes": Row("RaftWritesFail", {"raft_writes_work": 0, "raft_reads_work": 1}),
     "failed": Row("RaftNodeFailed", {"raft_failed": 1}),
-    "diverged": Row("RaftDataDiffers", {"raft_diverged_index": 7}, incidents.a_node_has_diverged),
-    "disputed": Row("RaftDataDiffers", {"raft_disputed_index": 7}, incidents.all_nodes_differ),
+    "diverged": Row("RaftDataDiffers", {"raft_diverged_index": 7}, machines.a_node_has_diverged),
+    "disputed": Row("RaftDataDiffers", {"raft_disputed_index": 7}, machines.all_nodes_differ),
     "changed-replay": Row(CRITICAL),
-    "directory-lost": Row(**FULL, incident=incidents.directories_are_deleted),
-    "disk-full": Row(**FULL, incident=incidents.a_disk_is_full),
-    "damaged-log": Row(CRITICAL, like="directory-lost"),
+    "directory-lost": Row(**FULL, incident=disks.directories_are_deleted),
+    "disk-full": Row(**FULL, incident=disks.a_disk_is_full),
+    "damaged-log": Row(CRITICAL, incident=disks.a_log_is_damaged),
     "damaged-database": Row(CRITICAL),
-    "unusable-fields": Row(CRITICAL, like="migration"),
+    "unusable-fields": Row(CRITICAL, incident=classes.a_migration_is_not_finalized),
     "quota-full": Row("RaftMemoryShort"),
-    "held": Row(CRITICAL, incident=incidents.a_node_is_held),
-    "expired": Row("RaftCertificateEnds", {"raft_tls_expires_seconds": -1}, like="expires"),
-    "snapshots-differ": Row("RaftSnapshotsDiffer", like="observer"),
-    "snapshot-doubt": Row(incident=incidents.snapshots_lose_data),
-    "removed": Row(incident=incidents.a_node_was_removed),
-    "no-cluster": Row(incident=incidents.a_new_node_waits),
-    "election": Row(**NO_LEADER, like="observer"),
-    "unreachable": Row(incident=incidents.a_node_is_down),
+    "held": Row(CRITICAL, incident=members.a_node_is_held),
+    "expired": Row(
+        "RaftCertificateEnds",
+        {"raft_tls_expires_seconds": -1},
+        incident=certificates.certificates_have_expired,
+    ),
+    "snapshots-differ": Row(
+        "RaftSnapshotsDiffer", incident=machines.the_states_differ_but_not_the_results
+    ),
+    "snapshot-doubt": Row(incident=machines.snapshots_lose_data),
+    "removed": Row(incident=members.a_node_was_removed),
+    "no-cluster": Row(incident=members.a_new_node_waits),
+    "election": Row(**NO_LEADER, incident=members.an_election_takes_long),
+    "unreachable": Row(incident=members.a_node_is_down),
     # Only the command line can tell it from `unreachable`, which is what the nodes report.
-    "cut-off": Row("RaftVoterMissing", {"raft_voters": 3, "raft_voters_up": 2}, like="unreachable"),
-    "moved": Row(incident=incidents.a_node_has_moved),
+    "cut-off": Row(
+        "RaftVoterMissing",
+        {"raft_voters": 3, "raft_voters_up": 2},
+        incident=members.a_firewall_cuts_a_node_off,
+    ),
+    "moved": Row(incident=members.a_node_has_moved),
     "no-marker": Row(),
     "cluster-name": Row(),
     "ticks-paused": Row(),
     "failed-command": Row(),
     "ticks": Row(),
     "switch-paused": Row(),
-    "migration": Row(incident=incidents.a_migration_fails),
-    "rehearsal": Row(like="migration"),
+    "migration": Row(incident=classes.a_migration_fails),
+    "rehearsal": Row(incident=classes.a_rehearsal_fails),
     "shrinking": Row(),
     "migrating": Row(),
     "index-fault": Row(),
-    "observer": Row(incident=incidents.faults_are_added_to_a_real_status),
+    "observer": Row(incident=machines.a_service_and_an_observer_fail),
     "indexing": Row(),
-    "index-rows": Row("RaftIndexRows", like="migration"),
-    "timers-held": Row("RaftTimersHeld", {"raft_timers_held": 1}, like="timers"),
-    "limit": Row("RaftLimitNear", {"raft_limit_used": 75, "raft_limit_maximum": 100}, like="jobs"),
-    "backlog": Row("RaftJobBacklog", {"raft_queue_oldest_seconds": 600}, like="jobs"),
-    "timers": Row("RaftTimersFailing", {"raft_failing_timers": 2}, incidents.timers_fail),
-    "orphaned-timers": Row(like="timers"),
-    "jobs": Row(
-        "RaftJobsFailed", {"raft_failed_jobs": 2}, incidents.jobs_fail_and_reach_their_limit
+    "index-rows": Row("RaftIndexRows", incident=classes.a_unique_index_finds_duplicates),
+    "timers-held": Row("RaftTimersHeld", {"raft_timers_held": 1}, incident=classes.timers_fail),
+    "limit": Row(
+        "RaftLimitNear",
+        {"raft_limit_used": 75, "raft_limit_maximum": 100},
+        incident=classes.jobs_fail_and_reach_their_limit,
     ),
+    "backlog": Row(
+        "RaftJobBacklog",
+        {"raft_queue_oldest_seconds": 600},
+        incident=classes.jobs_wait_for_a_worker,
+    ),
+    "timers": Row("RaftTimersFailing", {"raft_failing_timers": 2}, classes.timers_fail),
+    "orphaned-timers": Row(incident=classes.timers_fail),
+    "jobs": Row("RaftJobsFailed", {"raft_failed_jobs": 2}, classes.jobs_fail_and_reach_their_limit),
     "engine-paused": Row(),
     "engines": Row(),
     "other-release": Row(),
     "quota": Row("RaftMemoryShort"),
     "low-disk": Row("RaftDiskShort"),
     "low-memory": Row("RaftMemoryShort"),
-    "slow-disk": Row(like="unreachable"),
+    "slow-disk": Row(incident=disks.a_disk_is_slow),
     "paused-calls": Row(),
     "blocking-query": Row(),
     "slow-call": Row(),
     "slow-reactor": Row(),
     "behind": Row("RaftNodeBehind", {"raft_behind_seconds": 31}),
-    "snapshot": Row("RaftSnapshotFails", incident=incidents.snapshots_fail),
+    "snapshot": Row("RaftSnapshotFails", incident=machines.snapshots_fail),
     "snapshot-form": Row(),
-    "snapshot-unchecked": Row(like="snapshot"),
-    "authority": Row("RaftAuthoritiesDiffer", incident=incidents.a_node_misses_a_new_authority),
-    "expires": Row(incident=incidents.a_certificate_expires),
+    "snapshot-unchecked": Row(incident=machines.snapshots_cannot_be_checked),
+    "authority": Row("RaftAuthoritiesDiffer", incident=certificates.a_node_misses_a_new_authority),
+    "expires": Row(incident=certificates.a_certificate_expires),
     "client-expires": Row(
-        "RaftClientCertificateEnds", {"raft_tls_client_expires_seconds": 9}, like="expires"
+        "RaftClientCertificateEnds",
+        {"raft_tls_client_expires_seconds": 9},
+        incident=certificates.the_certificate_of_a_client_expires,
     ),
     "access": Row("RaftAccessFilesDiffer"),
     "access-file": NOT_LOADED,
     "reload": NOT_LOADED,
-    "unencrypted": Row(incident=incidents.a_node_does_not_encrypt),
+    "unencrypted": Row(incident=disks.a_node_does_not_encrypt),
     "plain-files": Row(),
     "other-callers": Row(),
-    "no-spare": Row(incident=incidents.two_voters_are_left),
+    "no-spare": Row(incident=members.two_voters_are_left),
 }
 
 
@@ -167,7 +185,8 @@ def test_each_problem_raises_its_alert_and_no_other(tmp_path):
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_command_names_the_cluster_and_the_keys_and_some_test_runs_it(kind):
     encrypted = {"encryption_key": "01", "needed_keys": ["01"], "config_file": "/etc/a.toml"}
-    row, commands = RUNBOOK[kind], commands_in(problems(status_with(kind) | encrypted))
+    answered = ["a", "c"] if kind == "cut-off" else ["a"]
+    commands = commands_in(seen_from_outside(problems(status_with(kind) | encrypted), answered, {}))
     for line in commands:
         words, command = shlex.split(line)[1:], main.raft
         while isinstance(command, click.Group):
@@ -178,11 +197,11 @@ def test_each_command_names_the_cluster_and_the_keys_and_some_test_runs_it(kind)
             assert "--cluster" in words, line
         if "--encryption-keys" in options:
             assert {"--encryption-keys", "--config"} & set(words), line
-    incident = RUNBOOK[row.like].incident if row.like else row.incident
+    incident = RUNBOOK[kind].incident
     assert set(map(form_of, commands)) <= (incident.forms if incident else set())
 
 
-INCIDENTS = {kind: row.incident for kind, row in RUNBOOK.items() if row.incident}
+INCIDENTS = [*dict.fromkeys(row.incident for row in RUNBOOK.values() if row.incident)]
 
 
 def test_some_incident_runs_each_command_that_any_variant_of_a_remedy_has():
@@ -191,7 +210,7 @@ def test_some_incident_runs_each_command_that_any_variant_of_a_remedy_has():
     # The name of a group alone is the prefix by which its commands are postponed.
     printed = {form_of(re.sub("{.*?}", " ", each)) for each in texts} - {"raft member"}
     assert "raft recover --survey" in printed
-    assert printed <= {form for each in INCIDENTS.values() for form in each.forms}
+    assert printed <= {form for each in INCIDENTS for form in each.forms}
 
 
 @pytest.mark.integration
@@ -199,15 +218,16 @@ def test_some_incident_runs_each_command_that_any_variant_of_a_remedy_has():
 @pytest.mark.no_fork
 @pytest.mark.deadline(300)
 @pytest.mark.parametrize(
-    ("kind", "scene"),
-    [pytest.param(kind, it.machine, id=kind) for kind, it in INCIDENTS.items()],
+    ("incident", "scene"),
+    [pytest.param(it, it.machine, id=it.__name__) for it in INCIDENTS + PAIRS],
     indirect=["scene"],
 )
-def test_the_printed_commands_run_and_end_the_problem(kind, scene):
-    RUNBOOK[kind].incident(scene)
-    scene.is_over(kind)
-    assert scene.printed | INCIDENTS[kind].forms <= scene.followed
-    assert scene.has_its_data()
+def test_the_printed_commands_run_and_end_the_problem(incident, scene):
+    incident(scene)
+    scene.is_well(*incident.leaves)
+    assert {kind for kind, row in RUNBOOK.items() if row.incident is incident} <= scene.ended
+    assert scene.printed | incident.forms <= scene.followed
+    scene.check_its_data()
 
 
 # Two problems at once.
@@ -277,6 +297,17 @@ def test_a_member_that_must_be_replaced_waits_for_the_end_of_a_dispute():
     assert [each["kind"] for each in found] == ["disputed", "refused"]
 
 
+def test_no_node_joins_a_leader_whose_log_is_damaged():
+    status = status_with("damaged-log")
+    status["members"][0]["log_damaged"] = True
+    assert commands_in(problems(status)) == ["raft transfer", "raft backup FILE"]
+
+
+def test_certificates_are_to_be_renewed_if_no_node_answers_because_all_have_expired():
+    rows = [NodeRow(f"unix:/{id}", error="handshake failed", has_expired=True) for id in "ab"]
+    assert commands_in(problems_in(rows)) == ["raft certs renew DIRECTORY"] * 2
+
+
 def test_a_full_disk_without_old_log_is_not_told_to_free_it():
     status = status_with("disk-full")
     assert commands_in(problems(status)) == ["raft snapshot --free-log c"]
@@ -299,6 +330,17 @@ def test_a_node_that_cannot_learn_of_its_removal_is_not_replaced_again():
     assert "--replace c" in command
 
 
+def test_a_diverged_node_is_not_the_one_to_start_for_a_majority():
+    restarted = status_with("no-majority") | {"role": "follower"}
+    restarted["members"][1]["state"] = "unreachable"
+    diverged = {"id": "b", "role": "diverged", "diverged": {"b": 7}}
+    rows = [
+        NodeRow("a", "a", restarted | {"problems": problems(restarted)}),
+        NodeRow("b", "b", diverged),
+    ]
+    assert problems_in(rows)[0]["remedy"][0]["run"].endswith("c.toml")
+
+
 def test_a_join_names_the_file_of_the_waiting_node_and_the_address_of_a_member():
     waiting = status_with("no-cluster") | {"id": "d", "role": "follower", "config_file": "/d 1"}
     join = "raft join --config '/d 1' -e unix:/clients"
@@ -315,29 +357,10 @@ def with_processes(test):
     return test
 
 
-@pytest.mark.deep
-@with_processes
-def test_a_lost_volume_waits_for_a_full_disk(scene):
-    scene.fill("node2")
-    scene.wipe("node3")
-    scene.problem("refused")
-    found = [each for each in scene.problems() if each["kind"] != "no-writes"]
-    assert (found[0]["kind"], len(commands_in(found))) == ("disk-full", 1)
-    scene.problem("no-writes")
-    node = scene.nodes["node3"].place
-    replace = f"member replace node3 node3 {node.peers} {node.clients} --yes --cluster orders"
-    assert "Nothing was done" in scene.raft(replace, fails=True)
-    (scene.nodes["node2"].data_directory / "ballast").unlink()
-    scene.is_over("no-writes")
-    scene.is_over("disk-full")
-    scene.follow(scene.remedy("refused")["raft member replace"])
-    scene.is_over("refused")
-
-
 @with_processes
 def test_rejoin_refuses_what_is_unsafe_and_finishes_when_it_is_run_again(scene):
     rejoin, node = "rejoin -c node3.toml --yes --cluster orders", scene.nodes["node3"]
-    assert "must list no members" in scene.raft(rejoin, fails=True)
+    assert "keep the data directory" in " ".join(scene.raft(rejoin, fails=True).split())
     scene.delete_members("node3")
     assert "nothing was done" in scene.raft(rejoin)
     # Seen from another host, the node has no data directory and does not answer.

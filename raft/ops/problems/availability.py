@@ -164,6 +164,7 @@ def _third_voter(status: Status) -> tuple[str, str]:
 
 
 _CHANGES: Final = ("raft member", "raft join", "raft rejoin")
+_JOINS: Final = ("raft member replace", "raft join", "raft rejoin")
 _BEFORE_A_DISPUTE: Final = frozenset(
     """no-majority split outage no-writes refused failed directory-lost disk-full damaged-log
     damaged-database held expired unreachable cut-off engine-paused behind""".split()
@@ -193,7 +194,12 @@ def feasible(found: list[Problem], status: Status | None = None) -> list[Problem
         found = _postponed(found, _CHANGES, say)
     elif "moved" in kinds:
         say = "No node can join while the log lacks a member's address. Register it first"
-        found = _postponed(found, ("raft join", "raft rejoin", "raft member replace"), say)
+        found = _postponed(found, _JOINS, say)
+    elif status is not None and any(
+        it.log_damaged for it in status.running if it.id == status.leader
+    ):
+        say = "A new member would need the leader's log, which is damaged. Solve that first"
+        found = _postponed(found, _JOINS, say)
     if status is not None and status.receiving_backup:
         say = "A restore is in progress, so no snapshot or backup can be taken. Wait for its end"
         found = _postponed(found, ("raft snapshot", "raft backup", "raft restore"), say)
