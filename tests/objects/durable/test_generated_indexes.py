@@ -123,6 +123,10 @@ class Indexed(Scanning):
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
     monkeypatch.setattr(entries, "LEAF_ENTRIES", 3)
+    monkeypatch.setattr(entries, "RUN_ENTRIES", 5)
+    monkeypatch.setattr(entries, "PIECE_ENTRIES", 2)
+    monkeypatch.setattr(entries, "MERGED_PIECES", 2)
+    monkeypatch.setattr(building, "BATCH_ROWS", 4)
     monkeypatch.setattr(building, "STEP_ROWS", 3)
     monkeypatch.setattr(building, "WARM_ROWS", 8)
     monkeypatch.setattr(tracking, "FEW_ROWS", 5)

@@ -66,6 +66,7 @@ class Field:
         "_exact_parts",
         "_has_other_decoder",
         "_is_reported",
+        "_last_key",
         "_recorded_rows",
         "_typed_key",
         "converter",
@@ -118,6 +119,7 @@ class Field:
         self.problem, self.initial, self.is_recorded = "", SortedRows(), True
         self.is_tracked, self.lacks_fields = self.converter.is_mutable, False
         self.last: tuple[bytes | None, Any] = None, None
+        self._last_key: tuple[bytes | None, Any] = None, None
         self._decode_fast: Callable[[bytes], Any] = self._decode_first
         self._column_readers: dict[Names, ColumnReader | None] = {}
         self._has_other_decoder = False
@@ -179,8 +181,10 @@ class Field:
 
     def key_of(self, content: bytes, how: Loading = READING) -> Any:
         """Return a key as the class annotates it; raise `ValueTypeError` for an unknown member."""
-        key = keys.decode(content)
-        return key if self._typed_key is None else self._typed_key(key, how)
+        # Each index of a table asks for the same key in turn.
+        if (last := self._last_key)[0] is not content:
+            last = self._last_key = content, keys.decode(content)
+        return last[1] if self._typed_key is None else self._typed_key(last[1], how)
 
     def readable_key(self, content: bytes) -> Any:
         """Return a key for the application; raise `CommandError` for an unknown member."""

@@ -2,19 +2,28 @@
 
 An *entry* is an encoded value, the encoded key of its row, and the length of that key. No encoded
 value is the beginning of another, so entries are ordered by value and then by key.
+
+An index is built by a merge sort, which is several times as fast as inserting each entry. The rows
+give sorted *runs* of entries, and those are merged into leaves at the end. Both happen in steps.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
+from heapq import heappop, heappush
 from itertools import accumulate, chain, filterfalse
 from typing import Final
 
 from raft.objects.table import MISSING, SortedRows
 
 LEAF_ENTRIES: Final = 64
+RUN_ENTRIES: Final = 4096
+"""Sorting so many entries takes a millisecond or two."""
+PIECE_ENTRIES: Final = 32
+MERGED_PIECES: Final = 32
+"""One step of the merge takes so many pieces, each from the run whose next entry is the lowest."""
 LENGTH_BYTES: Final = 3
 ENTRY_OVERHEAD_BYTES: Final = 75
 """The memory that an entry needs besides its own bytes."""
@@ -72,6 +81,17 @@ class SortedEntries:
             del leaf[half:]
         self._leaves[number] = tuple(leaf)
         self._sizes[number] = len(leaf)
+
+    def extend(self, entries: tuple[bytes, ...]) -> None:
+        """Add entries that are in order and above all others."""
+        # A full leaf would be split by its first new entry.
+        for at in range(0, len(entries), size := LEAF_ENTRIES * 3 // 4):
+            if self._sizes[0]:
+                self._bounds.append(entries[at])
+            else:
+                del self._leaves[0], self._sizes[0]
+            self._leaves.append(leaf := entries[at : at + size])
+            self._sizes.append(len(leaf))
 
     def remove(self, entry: bytes) -> None:
         """Remove an entry that is present."""
@@ -136,6 +156,8 @@ class IndexContent:
     """The entries of one index. Removing a row calls no function, which may be impure.
 
     Attributes:
+        unmerged_count: how many entries are not yet in `entries`. Until it is 0, no row may be
+            replaced.
         failed_count: the number of rows for which the function fails.
         duplicate_count: for a unique index, the number of entries beyond the first of each value.
         failed_key: one of the former rows, and `duplicate_key` one of the latter.
@@ -149,17 +171,24 @@ class IndexContent:
         self.entries = SortedEntries()
         self.count = self.size_bytes = self.failed_count = self.duplicate_count = 0
         self.failed_key = self.duplicate_key = b""
-        self.unknown_count = 0
+        self.unknown_count = self.unmerged_count = 0
         self.hang_count = 0
         self.is_abandoned = False
         self.on_replace: Callable[[bytes, RowEntries, RowEntries], None] | None = None
         self._is_unique = is_unique
         self._by_key = SortedRows()
+        self._runs: list[tuple[bytes, int, tuple[bytes, ...]]] = []
+        """A heap with the next entry of each run, its position, and the run."""
+        self._pool: list[bytes] = []
+        """The unmerged entries that are in no run, or that the merge has taken from their runs."""
+        self._merged_value = b""
+        """The value of the last merged entry, if the index is unique."""
 
     def fork(self) -> IndexContent:
         """Return an independent copy."""
         other = copy(self)
         other.entries, other._by_key = self.entries.fork(), self._by_key.fork()
+        other._runs, other._pool = self._runs[:], self._pool[:]
         other.on_replace = None
         return other
 
@@ -181,32 +210,64 @@ class IndexContent:
                     self.unknown_count -= 1
                 elif self.duplicate_count and self._has_value(entry, key):
                     self.duplicate_count -= 1
-            self._by_key.exchange(key, self._add(key, new, kept))
+            for entry in filterfalse(kept.__contains__, new or ()):
+                if entry > UNKNOWN:
+                    self.unknown_count += 1
+                elif self._is_unique and self._has_value(entry, key):
+                    self._count_duplicate(key)
+                self.entries.add(entry)
+                self.count += 1
+                self.size_bytes += len(entry) + ENTRY_OVERHEAD_BYTES
+            self._by_key.exchange(key, self._kept_form(key, new))
             if self.on_replace is not None:
                 self.on_replace(key, old, new)
         return old
 
-    def extend(self, rows: dict[bytes, RowEntries]) -> None:
-        """Add a few rows, whose keys are in order and above all others."""
-        if found := {key: self._add(key, new) for key, new in rows.items() if new != ()}:
-            self._by_key.extend(tuple(found), tuple(found.values()))
+    def add_rows(self, keys: Iterable[bytes], rows: Sequence[RowEntries]) -> None:
+        """Add the entries of some rows, whose keys are in order and above all others."""
+        pairs = zip(keys, rows, strict=True)
+        found = {key: self._kept_form(key, new) for key, new in pairs if new != ()}
+        self._by_key.extend(tuple(found), tuple(found.values()))
+        added = [*chain.from_iterable(filter(None, rows))]
+        self.count += len(added)
+        self.unmerged_count += len(added)
+        self.size_bytes += sum(map(len, added)) + len(added) * ENTRY_OVERHEAD_BYTES
+        self._pool += added
+        if len(self._pool) >= RUN_ENTRIES:
+            run, self._pool = tuple(sorted(self._pool)), []
+            heappush(self._runs, (run[0], 0, run))
 
-    def _add(self, key: bytes, new: RowEntries, kept: Collection[bytes] = ()) -> object:
-        """Add the entries of a row that it has not `kept`, and return the smallest form of all."""
+    def merge(self) -> None:
+        """Move some of the lowest unmerged entries to `entries`, once all rows are added."""
+        runs, pool = self._runs, self._pool
+        for _ in range(min(MERGED_PIECES, len(runs))):
+            _, at, run = heappop(runs)
+            pool += run[at : (end := at + PIECE_ENTRIES)]
+            if end < len(run):
+                heappush(runs, (run[end], end, run))
+        pool.sort()
+        count = min(RUN_ENTRIES, bisect_left(pool, runs[0][0]) if runs else len(pool))
+        self.entries.extend(lowest := tuple(pool[:count]))
+        del pool[:count]
+        known_count = bisect_left(lowest, UNKNOWN)
+        self.unmerged_count -= count
+        self.unknown_count += count - known_count
+        for value, key in map(split, lowest[:known_count]) if self._is_unique else ():
+            if value == self._merged_value:
+                self._count_duplicate(key)
+            self._merged_value = value
+
+    def _kept_form(self, key: bytes, new: RowEntries) -> object:
+        """Return the smallest form of a row's new entries, and count the row if it has failed."""
         if new is None:
             self.failed_count += 1
             self.failed_key = key
             return None
-        for entry in filterfalse(kept.__contains__, new) if kept else new:
-            if entry > UNKNOWN:
-                self.unknown_count += 1
-            elif self._is_unique and self._has_value(entry, key):
-                self.duplicate_key = self.duplicate_key if self.duplicate_count else key
-                self.duplicate_count += 1
-            self.entries.add(entry)
-            self.count += 1
-            self.size_bytes += len(entry) + ENTRY_OVERHEAD_BYTES
         return new[0] if len(new) == 1 else new or MISSING
+
+    def _count_duplicate(self, key: bytes) -> None:
+        self.duplicate_key = self.duplicate_key if self.duplicate_count else key
+        self.duplicate_count += 1
 
     def _has_value(self, entry: bytes, key: bytes) -> bool:
         value = entry[: -len(key) - LENGTH_BYTES]
@@ -220,7 +281,10 @@ class IndexContent:
 
     def dropping(self) -> Iterator[None]:
         """Free the entries in steps."""
-        return chain(self._by_key.dropping(), self.entries.dropping())
+        while self._runs:
+            self._runs.pop()
+            yield
+        yield from chain(self._by_key.dropping(), self.entries.dropping())
 
 
 class TableIndexes:
@@ -229,7 +293,8 @@ class TableIndexes:
     Attributes:
         reading: the `Field.reading` with which the rows were decoded, or None to build anew.
         hanging_keys: the rows because of which indexes were abandoned.
-        cursor: the key from which the rows have no entries yet, or None once all have.
+        cursor: the key from which the rows have no entries yet, or None once all have. It is
+            `AFTER_KEYS` while the runs are merged.
         built_count: how many rows the cursor has passed.
         changed: the earlier keys whose entries may be out of date.
         observers: sets that get each written key, by the names of the indexes that refer to them.

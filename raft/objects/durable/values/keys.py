@@ -51,6 +51,9 @@ _DAY: Final = timedelta(days=1)
 _FIRST_DAY: Final = date.min - _NAIVE_EPOCH.date()
 _END_OF_DAYS: Final = date.max - _NAIVE_EPOCH.date() + _DAY
 _MIDDLE: Final = 1 << 71
+_INT_LETTER: Final = ord("i")
+_INT_ZERO: Final = (_INT_LETTER << 72) + _MIDDLE
+"""The ten bytes of the int 0, as one number. Ints are common keys, so they have fast paths."""
 _INVERTED: Final = bytes(range(255, -1, -1))
 _END: Final = b"\0\1"
 _CLOSE: Final = b"\1"
@@ -183,7 +186,7 @@ def encoder(spec: TypeSpec) -> Callable[[Any], bytes]:
 
     def of_int(key: Any) -> bytes:
         if type(key) is int and key.bit_length() < 64:
-            return (key + offset).to_bytes(10)
+            return (key + _INT_ZERO).to_bytes(10)
         return of_scalar(key)
 
     def of_str(key: Any) -> bytes:
@@ -191,7 +194,6 @@ def encoder(spec: TypeSpec) -> Callable[[Any], bytes]:
             return f"s{key}\0\1".encode()
         return of_scalar(key)
 
-    offset = int.from_bytes(_int(0))
     return of_int if encode is _int else of_str if accepted is str else of_scalar
 
 
@@ -244,6 +246,8 @@ def time_spans(content: bytes) -> Iterator[tuple[int, int]]:
 
 def decode(content: bytes) -> Any:
     """Return a key. An enum's member comes as its value, and a datetime or time in UTC."""
+    if len(content) == 10 and content[0] == _INT_LETTER:
+        return int.from_bytes(content) - _INT_ZERO
     return _part(content, 0)[0]
 
 
