@@ -204,6 +204,37 @@ def test_each_row_has_its_own_index_and_can_end_the_pass():
         cluster.do("assert len(self.names) == 5")
 
 
+@pytest.mark.parametrize(
+    "faults",
+    [
+        {1: "self.names[1] = 'b'", 2: "self.names[1] = 'a'"},
+        {1: "self.names[1] = 'b'", 2: "self.names[2] = 'c'"},
+        {1: "self.names[1] = 'b'", 2: "del self.names[2]"},
+        {1: "self.names[3] = 'b'", 2: "self.names.pop(3, None)"},
+    ],
+)
+def test_a_later_row_of_the_slice_cannot_make_up_for_a_duplicate(faults):
+    with Billing(4, faults) as cluster:
+        cluster.do("self.names.update({1: 'a', 2: 'b'}); self.begin(7)")
+        cluster.advance(1)
+        assert (cluster.unbilled(), cluster.timers()) == ([1], {"billing/$row 1": "Duplicate"})
+
+
+@pytest.mark.parametrize(
+    ("code", "repeated"),
+    [
+        ("self.names[key] = str(key)", []),
+        ("del self.names[key]", []),
+        ("self.names[key] += 'x'", [0, 1, 2, 3, 4, 5, 6, 7]),
+    ],
+)
+def test_only_the_first_slice_that_changes_a_unique_value_runs_twice(code, repeated):
+    with Billing(20, dict.fromkeys(range(20), f"SEEN.append(key); {code}")) as cluster:
+        cluster.do("self.names.update((n, str(n)) for n in range(20)); self.begin(7)")
+        cluster.advance(1)
+        cluster.do(f"assert SEEN == {[*repeated, *range(20)]}, SEEN")
+
+
 def test_a_command_with_other_parameters_is_refused_even_without_rows():
     text = Release(SOURCE).failure("start_pass('x', self.owed, self.bill)")
     assert "calls bill() with a key" in text
@@ -257,13 +288,13 @@ def crashes_within(seconds, cluster, monkeypatch, fatal):
     crashes, pending = [], []
     run_row = timer_runs.TimerRuns._run_row
 
-    def crashing(runs, rows, method, given):
+    def crashing(runs, rows, defers_unique, method, given):
         if given["key"] in fatal and not pending:
             crashes.append(given["key"])
             pending.append(cluster.leader)
             cluster.pause(cluster.leader)
             cluster.cut_off(cluster.leader)
-        return run_row(runs, rows, method, given)
+        return run_row(runs, rows, defers_unique, method, given)
 
     monkeypatch.setattr(timer_runs.TimerRuns, "_run_row", crashing)
     cluster.begin()

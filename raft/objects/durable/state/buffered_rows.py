@@ -14,7 +14,6 @@ class BufferedRows:
     def __init__(self, rows: SortedRows) -> None:
         self._rows, self._changed = rows.fork(), dict[bytes, Any]()
         self.exchange: Any = self._changed.__setitem__
-        self._is_buffering = True
         self._last_key: bytes | None = None
         self._last_row: Any = None
 
@@ -22,7 +21,7 @@ class BufferedRows:
         """See `SortedRows`. A command that reads a row and then writes it searches only once."""
         if key in self._changed:
             return self._changed[key]
-        if key != self._last_key or not self._is_buffering:
+        if key != self._last_key:
             self._last_key, self._last_row = key, self._rows.get(key)
         return self._last_row
 
@@ -32,11 +31,11 @@ class BufferedRows:
             self._changed.pop(key, None)
 
     def _sorted(self) -> SortedRows:
-        rows, self._is_buffering = self._rows, False
+        rows = self._rows
         for key, row in self._changed.items():
             rows.exchange(key, row)
         self._changed.clear()
-        self.exchange = rows.exchange
+        self.get, self.exchange = rows.get, rows.exchange  # type: ignore[method-assign]
         return rows
 
     count = property(lambda self: self._sorted().count)
