@@ -5,6 +5,7 @@ from datetime import timedelta
 from itertools import count
 
 import pytest
+from click import ClickException
 from twisted.internet.defer import ensureDeferred, succeed
 
 from raft.aio import AsyncCoordination
@@ -150,21 +151,47 @@ def test_the_command_line_exports_one_moment_with_each_ttl(cluster, monkeypatch)
     assert all(ttl > 500 for _, _, _, ttl, _ in rows)
 
 
-def test_an_export_keeps_up_with_short_lived_keys(cluster, monkeypatch):
-    monkeypatch.setattr(pages, "PAGE_ROWS", 20)
+def exported_beside(cluster, change, refuses_expiry=False):
+    """Return the exported rows and the number of queries, if each query is followed by a change."""
     c, steps = cluster.blocking_coordination(), count()
     c.commit([], [["set", f"{n:02}", n, {"ttl": 600}] for n in range(40)])
 
     class Client:
         def read(self, query):
+            if refuses_expiry and query[0] == "changes" and len(query) > 4:
+                raise CommandError("bad-command", "too many words")
             answer = cluster.run(cluster.client().read(query))
-            # Each key lives for five queries, so a query for each would always come too late.
-            step = next(steps)
-            made = [["set", f"20/{step}/{n}", 0, {"ttl": 600}] for n in range(3)]
-            c.commit([], made + [["delete", f"20/{step - 5}/{n}"] for n in range(3)])
+            c.commit([], change(next(steps)))
             return answer
 
-    rows = [row for page in kv_transfer._pages(Client(), "", True) for row in page]
-    assert len(rows) == 40 + 15
+    return [row for page in kv_transfer._pages(Client(), "", True) for row in page], next(steps)
+
+
+def test_an_export_keeps_up_with_short_lived_keys(cluster, monkeypatch):
+    def change(step):
+        made = [["set", f"{n}/{step}", 0, {"ttl": 600}] for n in range(3)]
+        return made + [["delete", f"{n}/{step - 1}"] for n in range(3)]
+
+    monkeypatch.setattr(pages, "PAGE_ROWS", 20)
+    rows, query_count = exported_beside(cluster, change)
+    assert len(rows) == 40 + 3
     assert all(ttl > 500 for _, _, _, ttl, _ in rows)
-    assert next(steps) < 50
+    assert query_count < 20
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_an_exported_value_has_the_ttl_of_its_own_write(cluster, monkeypatch, first):
+    def change(step):
+        return [["set", "k", True, {"ttl": 600}] if (step + first) % 2 else ["set", "k", False]]
+
+    monkeypatch.setattr(pages, "PAGE_ROWS", 20)
+    _, has_ttl, _, ttl, _ = exported_beside(cluster, change)[0][-1]
+    assert has_ttl == (ttl is not None)
+
+
+def test_an_export_from_an_older_leader_fails_only_if_it_lacks_a_ttl(cluster, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 20)
+    rows, _ = exported_beside(cluster, lambda step: [["delete", f"{step:02}"]], True)
+    assert rows[-1][:2] == ["39", 39]
+    with pytest.raises(ClickException, match="on all nodes"):
+        exported_beside(cluster, lambda step: [["set", "k", step]], True)

@@ -10,6 +10,7 @@ from msgspec import Raw
 
 from raft.coordination.machine import checks
 from raft.coordination.machine.change_log import SetBatch, Stored, row_of_set
+from raft.coordination.machine.keys import expiry_of
 from raft.coordination.machine.rows import ChangeRow
 from raft.coordination.machine.state import Tables
 from raft.coordination.machine.topics import HISTORY
@@ -83,14 +84,15 @@ def _append(state: Tables, rows: list[Stored], revisions: list[int], sizes: list
         topics.age(revisions[-1], head.limits)
 
 
-def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
+def changes(state: Tables, key: str, after: int, limit: int, expiry: bool = False) -> list[Any]:
     """Return the changes of `key` after the revision `after`, for at most `limit` revisions.
 
     The answer is `[next, [[revision, [[key, value] or [key], ...]], ...]]`, where `[key]` is a
     deletion. The query is refused with `history-gone` if those revisions are forgotten. A client
     that sends it as a waiting query is answered once there is a change.
 
-    `key` is a directory if it is empty or ends in `/`. Ask again with `next` as `after`.
+    `key` is a directory if it is empty or ends in `/`. Ask again with `next` as `after`. With
+    `expiry`, a value that its key still has is followed by the ttl and the lease, as in `scan`.
     """
     head = state.head
     checks.whole("limit", limit, 1, checks.PAGE_ROWS)
@@ -101,7 +103,13 @@ def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
         raise CommandError("history-gone", str(head.cut))
     if start >= head.revision:
         return [start, []]
-    return _search(state, key, start, limit)
+    answer = _search(state, key, start, limit)
+    for revision, items in answer[1] if expiry is True else ():
+        for item in items:
+            row = state.keys.get(item[0])
+            if row is not None and row.revision == revision and len(item) > 1:
+                item += expiry_of(state, row)
+    return answer
 
 
 def _search(state: Tables, name: str, start: int, limit: int) -> list[Any]:
@@ -131,7 +139,7 @@ def _search(state: Tables, name: str, start: int, limit: int) -> list[Any]:
     return [head.revision, found]
 
 
-def awaited(state: Tables, key: str, after: int, limit: int) -> list[str]:
+def awaited(state: Tables, key: str, after: int, limit: int, _expiry: bool = False) -> list[str]:
     """Return the topics that a watch must wait for, or [] if it can be answered now.
 
     If the watch must wait, this also records that `key` has not changed since `after`.

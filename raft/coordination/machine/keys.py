@@ -85,7 +85,7 @@ def scan(
     rows = starting(state, prefix, after)
     found = ([key, row.value, row.revision] for key, row in rows)
     if expiry is True:
-        found = ([key, row.value, row.revision, *_expiry(state, row)] for key, row in rows)
+        found = ([key, row.value, row.revision, *expiry_of(state, row)] for key, row in rows)
     return values.page(limit, found, 1)
 
 
@@ -96,5 +96,6 @@ def starting(state: Tables, prefix: str, after: str | None) -> Iterator[tuple[st
     return rows
 
 
-def _expiry(state: Tables, row: KeyRow) -> tuple[float | None, int | None]:
+def expiry_of(state: Tables, row: KeyRow) -> tuple[float | None, int | None]:
+    """Return the seconds left of a key's ttl, and its lease."""
     return checks.seconds_left(state, row.due) if row.due else None, row.lease or None
