@@ -205,6 +205,8 @@ def test_the_state_before_a_start_with_the_wrong_machine_is_saved_and_restored(r
     stop(node)
     right = node.config_path.read_text()
     node.config_path.write_text(right.replace(machine, "kv"))
+    # The node would refuse this start if it has saved a digest already.
+    (node.data_directory / "state-machine").write_text("any\n")
     node.start()
     raft("""write '["set", "b", 1]'""")
     stop(node)
