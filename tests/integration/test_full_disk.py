@@ -8,6 +8,7 @@ import os
 import signal
 import sqlite3
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -259,8 +260,20 @@ class Lagging:
             await deferLater(reactor, 0.5)
             assert await is_reported()
 
+    async def sends_readers_to_other_nodes(self) -> None:
+        client = RaftClient(sorted(self.cluster.addresses, key=self.node.address.__ne__))
+        began = time.monotonic()
+        query = ["query", "SELECT count(*) FROM t"]
+        try:
+            found = await client.read(query, 20.0, consistency="linearizable")
+        finally:
+            await client.close()
+        assert found["rows"] == [[self.count]]
+        assert time.monotonic() - began < 10
+
     async def restarts_and_resumes(self) -> None:
         await self.stays_up_and_reports_a_full_disk()
+        await self.sends_readers_to_other_nodes()
         for number in (signal.SIGKILL, signal.SIGTERM):
             self.cluster.kill(self.node.id, number)
             while self.node.running:
@@ -412,6 +425,10 @@ async def test_an_only_node_without_a_spare_starts_with_unapplied_entries(
         await deferLater(reactor, 2.0)
         assert (await cluster.status(node.id) or {}).get("storage_full"), node.log[-2000:]
         assert (await client.read(count, 5.0, consistency="local"))["rows"][0][0] < 50
+        with pytest.raises(RaftError, match="its disk is full"):
+            await client.read(count, 2.0)
+        first = (await cluster.status(node.id))["problems"][0]
+        assert "is full" in first["title"] + first["effect"]
         if left_bytes:
             await cluster.stop()
     (directory / "ballast").unlink()
