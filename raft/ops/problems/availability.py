@@ -150,7 +150,7 @@ def _leaderless(status: Status) -> Problem:
 def _members_remedy(status: Status) -> str:
     if status.directory_lost or any(each.directory_lost for each in status.members):
         return "Follow the steps for each node below."
-    if any(each.is_gone or each.storage_full for each in status.members):
+    if status.storage_full or any(each.is_gone or each.storage_full for each in status.members):
         return "Follow the steps for each node below. Writes then resume automatically."
     return "Run the same release of the state machine on all members."
 
