@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-VERSION: Final = "0.12.0"
+VERSION: Final = "0.13.0"
 OLDEST: Final = "0.12"
 """The oldest release whose nodes this one talks to."""
 

@@ -52,7 +52,7 @@ spec:
       containers:
         - name: backup
           workingDir: /backups
-          image: "registry.example/txraft:0.12.0"
+          image: "registry.example/txraft:0.13.0"
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -121,7 +121,7 @@ spec:
           containers:
             - name: backup
               workingDir: /backups
-              image: "registry.example/txraft:0.12.0"
+              image: "registry.example/txraft:0.13.0"
               securityContext:
                 allowPrivilegeEscalation: false
                 capabilities:

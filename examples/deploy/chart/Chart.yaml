@@ -1,5 +1,5 @@
 apiVersion: v2
 name: txraft
 description: A txraft cluster with TLS, scheduled backups and workers
-version: 0.12.0
-appVersion: 0.12.0
+version: 0.13.0
+appVersion: 0.13.0
