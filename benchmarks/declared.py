@@ -125,10 +125,12 @@ class Declared(Run):
         self.failovers("no index", kills)
         plain_bytes = self.restart_followers()
         (self.cluster.directory / "bank.py").write_text(INDEXED)
+        # An election during the builds must not leave this node without the indexes.
+        last = self.settled()["id"]
         with self.step("two builds"):
             (indexed_bytes,) = self.beside("write", "visit", self.restart_followers)
         print(f"an index: {(indexed_bytes - plain_bytes) // (3 * self.rows)} bytes per row")
-        self.beside("write", "visit", lambda: self.restart(self.settled()["id"]))
+        self.beside("write", "visit", lambda: self.restart(last))
         print("the leader's transfer, restart and build")
         self.look_ups()
         self.failovers("three indexes", kills)

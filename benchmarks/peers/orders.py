@@ -146,18 +146,24 @@ def serve(client: int, servers: list[str] | PostgreSQL, pipe: Any, event: Any) -
     with ExitStack() as stack:
         shop = connect(stack, servers)
         for row, number in iter(pipe.recv, None):
-            if isinstance(shop, SqlShop):
-                shop.has_functions = row == "functions"
-            turn = Turn(shop, client, number, event)
-            pipe.send((ROWS[row][0](turn), turn.seconds))
+            if row == "fill":
+                shop.fill(number)
+                shop.mark_mailed(0)
+                pipe.send(None)
+            elif row == "sums":
+                pipe.send(shop.sums())
+            else:
+                if isinstance(shop, SqlShop):
+                    shop.has_functions = row == "functions"
+                turn = Turn(shop, client, number, event)
+                pipe.send((ROWS[row][0](turn), turn.seconds))
 
 
 class Clients:
-    """The processes that call one system, and a connection of this process to it."""
+    """The processes that call one system."""
 
     def __init__(self, stack: ExitStack, servers: list[str] | PostgreSQL) -> None:
         spawn = multiprocessing.get_context("spawn")
-        self.shop = connect(stack, servers)
         self.pipes = []
         self.event = spawn.Event()
         for client in range(CLIENTS):
@@ -167,6 +173,11 @@ class Clients:
             stack.callback(process.kill)
             self.pipes.append(near)
             far.close()
+
+    def ask(self, request: str, number: int = 0) -> object:
+        """Use the first client, because this process may refuse the nodes of an old checkout."""
+        self.pipes[0].send((request, number))
+        return self.pipes[0].recv()
 
     def turn(self, row: str, number: int) -> tuple[object, float]:
         self.event.clear()
@@ -221,11 +232,10 @@ def main() -> None:
         else:
             systems.append(start_postgresql(stack, place))
         for each in systems:
-            each.shop.fill(given.orders)
-            each.shop.mark_mailed(0)
+            each.ask("fill", given.orders)
         for row in given.rows or ROWS:
             print(compare(row, systems, given), flush=True)
-        assert systems[0].shop.sums() == systems[1].shop.sums(), "the final sums differ"
+        assert systems[0].ask("sums") == systems[1].ask("sums"), "the final sums differ"
 
 
 if __name__ == "__main__":
