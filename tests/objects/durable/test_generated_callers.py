@@ -158,7 +158,7 @@ class History:
         self.counts["deleted field"] += field.number in extra
 
 
-@pytest.mark.parametrize("seeds", ci_and_deep([range(8), range(8, 60)], 1), ids=str)
+@pytest.mark.parametrize("seeds", ci_and_deep([range(3), range(3, 60)], 1), ids=str)
 def test_the_rows_are_those_that_postgresql_would_hold(seeds):
     counts = Counter()
     for seed in seeds:

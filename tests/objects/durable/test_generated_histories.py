@@ -230,7 +230,7 @@ class History:
         self.counts[wanted if type(wanted) is str else "answers"] += 1
 
 
-@pytest.mark.parametrize("seeds", ci_and_deep([range(4), range(4, 40)], 1), ids=str)
+@pytest.mark.parametrize("seeds", ci_and_deep([range(2), range(2, 40)], 1), ids=str)
 def test_every_node_answers_as_the_plain_model_does(seeds, tmp_path):
     counts = Counter()
     for seed in seeds:

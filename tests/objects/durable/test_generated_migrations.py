@@ -346,7 +346,7 @@ def random_programs(rng, count):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ci_and_deep(range(400), 12))
+@pytest.mark.parametrize("seed", ci_and_deep(range(400), 3))
 def test_no_random_migration_is_silently_wrong(seed, monkeypatch):
     if seed % 3 == 2:
         # Rows are then stored early, as those of a large table are.
