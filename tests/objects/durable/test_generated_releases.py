@@ -175,7 +175,7 @@ def place_of(field, key):
 
 
 @pytest.mark.parametrize(
-    "seeds", ci_and_deep([range(6), range(6, 75), range(75, 140), range(140, 200)], 1), ids=str
+    "seeds", ci_and_deep([range(12), range(12, 75), range(75, 140), range(140, 200)], 1), ids=str
 )
 def test_a_release_starts_and_keeps_every_value_or_is_refused(seeds):
     counts = Counter()
