@@ -284,6 +284,7 @@ def lends_the_spare(script):
         with script.writer.lending():
             script.disk.capacity_bytes = script.disk.used_bytes + 100
         script.tidy()
+        assert script.writer.spare is not None
         assert (script.writer.full, script.writer.spare.size_bytes) == (True, SEGMENT_BYTES // 2)
         script.vote(term)
         if term == 2:
@@ -291,6 +292,7 @@ def lends_the_spare(script):
             assert script.writer.spare is None
         script.disk.capacity_bytes = None
         script.tidy()
+        assert script.writer.spare is not None
         assert (script.writer.full, script.writer.spare.size_bytes) == (False, 4 * SEGMENT_BYTES)
     script.append(2, 700)
 
