@@ -125,6 +125,17 @@ def test_a_namesake_is_not_taken_for_a_class_that_has_not_moved(job, install):
     Release(code).do("self.enqueue('pages', job())").then(code)
 
 
+@pytest.mark.parametrize(
+    "job", ["{Rank.LOW: 'a'}", "{'a': [1, True, {'b': Rank.LOW}]}", "[[], [Rank.LOW]]"]
+)
+def test_the_enum_of_a_plain_job_is_found_in_keys_and_nested_parts(job, install):
+    code = using("from paging import Rank")
+    install("paging", f"class Rank(enum.IntEnum): {FIRST}")
+    first = Release(code).do(f"self.enqueue('pages', {job})")
+    install("paging", f"class Rank(enum.IntEnum): {INSERTED}")
+    assert "Rank.MID has the value 2" in refusal(code, first)
+
+
 def test_the_enum_of_a_plain_job_is_recorded_by_each_release_and_not_by_each_job(
     install, monkeypatch
 ):
